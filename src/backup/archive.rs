@@ -48,7 +48,7 @@ pub mod ranges;
 pub(crate) mod recovery_point;
 pub mod restorable;
 pub mod restore;
-mod scan;
+pub(crate) mod scan;
 mod segments;
 mod soundness;
 mod spans;

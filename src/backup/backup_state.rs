@@ -1,5 +1,6 @@
 //! The state of a node's full backups: their settings, what earlier rounds have found out, and what /status shows.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
@@ -8,7 +9,7 @@ use tokio::time::Instant;
 use super::archive::archiver::Archiver;
 use super::catalogue::Catalogue;
 use super::config::{self, DAY};
-use super::prefix::BackupPrefix;
+use super::prefix::Prefix;
 use super::publisher::Publisher;
 use super::requests::Requests;
 use rqlite_base::world::UnixTime;
@@ -27,10 +28,7 @@ pub type AutoBackups = Publisher<FullBackups>;
 /// The job of the publisher that makes full backups.
 pub struct FullBackups {
     pub settings: config::Backup,
-    /// Whether `-auto-restore` told this node to start from the backup in the same location. If so, that backup is only
-    /// replaced once the database was loaded from a file, so that a cluster whose restore has failed doesn't overwrite
-    /// it.
-    pub(crate) is_restore_source: bool,
+    pub(crate) prefix: Arc<Prefix>,
     pub(crate) archiver: Option<Archiver>,
     /// Requests to reread the settings file. If the settings have changed, the request isn't served: this `AutoBackups`
     /// is replaced by a new one.
@@ -41,7 +39,6 @@ pub struct FullBackups {
 /// What the leader remembers from earlier rounds of full backups.
 #[derive(Default)]
 pub struct BackupMemory {
-    pub(crate) prefix: BackupPrefix,
     pub(crate) catalogue: Catalogue,
     /// State that the newest backup holds.
     pub(crate) known: Option<DatabaseState>,
@@ -51,8 +48,6 @@ pub struct BackupMemory {
     pub(crate) examined: Option<Instant>,
     /// Whether the daily upload volume was logged.
     pub(crate) has_logged_volume: bool,
-    /// State of a backup that was found to be newer than this node's data.
-    pub ahead: Option<DatabaseState>,
     /// When this node began to make backups.
     pub(crate) begun: Option<Instant>,
     /// When a backup was last read back without errors, and its name.

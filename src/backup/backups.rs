@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::archive::archiver::{Archiver, LogArchive};
 pub use super::backup_state::AutoBackups;
@@ -18,11 +18,14 @@ pub use super::duties::Duty;
 use super::duties::{PublisherStatus, QUORUM_TIMEOUT};
 use super::examine::{Enforcement, Finding, check_rules, conditions, object_settings};
 use super::failure::Failure;
+use super::lineage::record::Place;
+use super::lineage::recorder::Recorder;
 use super::manifest::keeper::Keeper;
 use super::manifest::{BackupRecord, Standing};
-use super::prefix::{self, BackupPrefix};
+use super::prefix::{self, Choice, Prefix};
 use super::publish::{Capabilities, capabilities, may_read};
 use super::publisher::{Context, Job};
+use super::recovery::full_backup;
 use super::requests::Requests;
 use super::upload::{Current, Upload};
 use super::{embedded, fetch, identity};
@@ -38,7 +41,7 @@ use rqlite_store::{self as store, Store};
 /// is.
 const RETRY_LIMIT_MIN: Duration = Duration::from_secs(60);
 
-/// Maximum time for which a stopping node waits for its last update of the manifest.
+/// Maximum time for which a stopping node waits for the release of its heartbeat.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Pause after an examination of the object store has failed.
@@ -58,14 +61,17 @@ impl AutoBackups {
         let limited = settings.bandwidth.map(|limit| http.limited(Bandwidth::new(limit, every)));
         let http = limited.as_ref().unwrap_or(http);
         let health = Arc::<Mutex<PublisherStatus>>::default();
-        let keeper = Arc::new(Keeper::new(world, store, http, settings, health.clone()));
-        let context = Context { world, store, http, location, metrics, keeper };
+        let recorder =
+            Arc::new(Recorder::new(store, http, settings, location.to_string() == begins_with, health.clone()));
+        let prefix = Arc::new(Prefix::new(world, store, settings, recorder.clone()));
+        let keeper =
+            Arc::new(Keeper::new(world, store, http, settings, health.clone(), recorder.clone(), prefix.clone()));
+        let context = Context { world, store, http, location, metrics, keeper, recorder };
         let archive = settings.history.clone().map(LogArchive::new);
         let archiver = archive.map(|archive| Archiver::with(archive, &context, Arc::default()));
-        let is_restore_source = location.to_string() == begins_with;
         let own = FullBackups {
             settings: settings.clone(),
-            is_restore_source,
+            prefix,
             archiver,
             reloads: Requests::default(),
             backup_status: Mutex::default(),
@@ -73,9 +79,38 @@ impl AutoBackups {
         Self::with(own, &context, health)
     }
 
-    /// Records in the manifest that this node is stopping, if a recovery would need to know that.
+    /// Lets a successor make the full backups at once, because this node is stopping.
     pub async fn record_stop(&self) {
-        drop(timeout(STOP_TIMEOUT, self.keeper.record_stop()).await);
+        if self.store.is_leader() {
+            drop(timeout(STOP_TIMEOUT, async { self.job.prefix.release(&*self.bucket()?).await }).await);
+        }
+    }
+
+    /// See [`Prefix::beat`].
+    pub(crate) async fn beat(&self) -> Result<Choice, Failure> {
+        let enforces_conditions = self.health().enforces_conditions == Some(true);
+        let bucket = self.bucket()?;
+        match self.job.prefix.beat(&*bucket, enforces_conditions).await {
+            Err(Failure::Store(Error::Changed)) => self.job.prefix.beat(&*bucket, false).await,
+            choice => choice,
+        }
+    }
+
+    /// Looks at the record and the heartbeat in each `interval`, and begins a round if the backups now go elsewhere.
+    async fn keep_beating(&self, interval: Duration) {
+        loop {
+            sleep(interval).await;
+            // The first round finds out what the account may do.
+            if !self.store.is_leader() || self.recorder.view().is_none() {
+                continue;
+            }
+            let before = self.job.prefix.choice();
+            match self.beat().await {
+                Ok(choice) if before.is_some_and(|before| before != choice) => self.store_changed.notify_one(),
+                Ok(_) => {}
+                Err(failure) => tracing::debug!("cannot renew the heartbeat: {failure}"),
+            }
+        }
     }
 
     /// Makes backups and writes the log archive, forever. Dropping the future stops both.
@@ -94,7 +129,8 @@ impl AutoBackups {
             let manifest_interval = self.archiver().map_or(heartbeat_interval, Archiver::check_interval);
             let manifest_interval = prefix::heartbeat_interval(manifest_interval.min(interval));
             let keeping = self.keep_running(|| self.keeper.watch(manifest_interval).boxed());
-            tokio::join!(archiving, self.run(poll_interval, heartbeat_interval, memory), keeping);
+            let beating = self.keep_running(|| self.keep_beating(heartbeat_interval).boxed());
+            tokio::join!(archiving, self.run(poll_interval, heartbeat_interval, memory), keeping, beating);
         })
     }
 
@@ -102,7 +138,7 @@ impl AutoBackups {
     async fn upload(&self, memory: &mut BackupMemory) -> Result<bool, Failure> {
         let uploader = &self.metrics.uploader;
         let asked_at = self.world.clock.now();
-        let state = self.store.backups().state(QUORUM_TIMEOUT).await?.map(|(state, _)| state);
+        let state = self.store.backups().state(QUORUM_TIMEOUT).await?;
         let known = memory.known.as_ref().filter(|_| !memory.is_damaged);
         let Some(wanted) = state.filter(|state| known != Some(state)) else {
             uploader.num_uploads_skipped.increment();
@@ -117,14 +153,14 @@ impl AutoBackups {
         let started = Instant::now();
         let now = self.world.clock.now();
         let bucket = self.background_bucket()?;
-        let mut upload = Upload::prepare(self, &*bucket, memory, wanted.cluster_id.clone()).await?;
+        let mut upload = Upload::new(self, &*bucket, memory);
         let outcome = upload.run().await;
-        let Upload { heartbeat, has_read, .. } = upload;
+        let Upload { prefix, has_read, .. } = upload;
         // S3 also answers "forbidden" for a backup that was just removed, if the account may not list objects. The
         // failed condition is therefore needed as evidence that the backup exists.
         if let Err(Failure::Store(Error::Changed)) = &outcome
             && !has_read
-            && !may_read(&*bucket, &heartbeat.name).await
+            && !may_read(&*bucket, &prefix).await
         {
             // There is a backup, and this account can't find out which cluster made it.
             self.health().capabilities = Some(Capabilities { is_conditional: false, may_read: false });
@@ -133,7 +169,13 @@ impl AutoBackups {
         self.record_in_manifest(&*bucket, &name).await;
         let mut status = self.backup_status();
         status.index = state.changed.index;
-        status.name = heartbeat.name.clone();
+        if status.name != prefix && prefix != self.location.name() {
+            tracing::warn!(
+                "{} belongs to another cluster, so the backups of this one go to {prefix}",
+                self.location.name()
+            );
+        }
+        status.name = prefix;
         if let Some(bytes) = bytes {
             let took = started.elapsed();
             let size = go::bytes::friendly(bytes);
@@ -162,7 +204,6 @@ impl AutoBackups {
         memory.known = Some(state);
         memory.made_at = made_at;
         health.newest = vec![name];
-        health.heartbeat = Some(heartbeat);
         health.error = None;
         Ok(bytes.is_some())
     }
@@ -312,27 +353,27 @@ impl AutoBackups {
     /// read back without errors, always stay. This needs no upload, so it also makes room in an object store that is
     /// full.
     async fn clean_up(&self, memory: &mut BackupMemory) -> Result<(), Failure> {
-        let Some((state, _)) = self.store.backups().state(QUORUM_TIMEOUT).await? else { return Ok(()) };
+        let Some(state) = self.store.backups().state(QUORUM_TIMEOUT).await? else { return Ok(()) };
         let bucket = self.bucket()?;
-        let Some(prefix) = memory.prefix.find(&*bucket, self.location.name(), &state.cluster_id).await? else {
-            return Ok(());
-        };
+        let Some(view) = self.recorder.view() else { return Ok(()) };
+        // A full object store may refuse the heartbeat, so the record says where the last backups have gone.
+        let lines = view.record.lines_of(&state.cluster_id).filter(|line| line.timeline().is_none());
+        let own = lines.filter(|line| view.leader.writes.contains(&line.announced()));
+        let Some(line) = own.max_by_key(|line| (line.reached, line.place == Place::Backups)) else { return Ok(()) };
+        let prefix = self.job.prefix.name(&line.place, &state.cluster_id);
         match memory.catalogue.complete(&*bucket, &prefix).await {
             // The account may not list objects, so this node knows only the backups that it has uploaded itself.
             Err(Error::Forbidden(_)) => {}
             completed => completed?,
         }
-        let known = self
-            .keeper
-            .known()
-            .filter(|_| self.keeper.standing() == Some(Standing::Current) && self.keeper.owns_prefix());
+        let known = if self.keeper.tends_others() { self.keeper.known() } else { None };
         let lines = known.iter().flat_map(|known| &known.manifest.lines);
         let former = lines
             .filter(|line| line.standing == Standing::Former && line.is_managed && line.cluster != state.cluster_id);
         let mut clusters: Vec<&str> = former.map(|line| &*line.cluster).chain([&*state.cluster_id]).collect();
         clusters.dedup();
         let expired = memory.catalogue.expired(&clusters, self.job.settings.keep);
-        let newest = memory.catalogue.newest_of(&state.cluster_id).map(String::from);
+        let newest = line.backups.first().map(|stamp| full_backup::stamped(&prefix, stamp));
         if let Some(newest) =
             newest.clone().filter(|_| !expired.is_empty() && memory.verified.is_none() && !memory.is_damaged)
         {
@@ -389,17 +430,12 @@ impl Job for AutoBackups {
 
     fn forget(memory: &mut BackupMemory) {
         memory.known = None;
-        memory.prefix = BackupPrefix::default();
     }
 
-    fn record_failure(&self, failure: &Failure, memory: &mut BackupMemory) {
+    fn record_failure(&self, failure: &Failure) {
         let uploader = &self.metrics.uploader;
-        match failure {
-            Failure::Head(_) => uploader.num_sum_get_fail.increment(),
-            Failure::Ahead(there, _) => memory.ahead = Some(there.clone()),
-            // Another cluster may be using the prefix, so the next round chooses the prefix again.
-            Failure::Refused(_) => memory.prefix = BackupPrefix::default(),
-            _ => {}
+        if matches!(failure, Failure::Head(_)) {
+            uploader.num_sum_get_fail.increment();
         }
         uploader.num_uploads_fail.increment();
     }

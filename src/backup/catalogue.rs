@@ -19,17 +19,12 @@ use rqlite_store::points::EntryId;
 
 const TIME_FORMAT: &str = "%Y%m%d%H%M%S";
 
-/// Number of backups whose labels a new leader reads before it makes its first backup.
-const RECENT_BACKUPS: usize = 300;
-
 /// Number of backups whose labels are read in one batch.
 const BATCH_SIZE: usize = 1000;
 
-/// Returns `name` with the time `now` in it.
-pub(crate) fn with_time(name: &str, now: UnixTime) -> String {
-    let (directory, last) = split(name);
-    let time = DateTime::from_timestamp(now.as_secs() as i64, 0).unwrap_or_default().format(TIME_FORMAT);
-    format!("{directory}{time}_{last}")
+/// Returns the digits with which the name of a backup that is made `now` begins.
+pub(crate) fn stamp(now: UnixTime) -> String {
+    DateTime::from_timestamp(now.as_secs() as i64, 0).unwrap_or_default().format(TIME_FORMAT).to_string()
 }
 
 /// Returns the time in a name.
@@ -64,13 +59,6 @@ impl Entry {
 }
 
 impl Catalogue {
-    /// Reads the labels of the most recent backups of `name` that aren't known yet, and forgets removed backups. The
-    /// number of requests hardly depends on the number of backups.
-    pub(crate) async fn refresh(&mut self, bucket: &dyn Bucket, name: &str, now: UnixTime) -> Result<(), Error> {
-        let there = self.list(bucket, name).await?;
-        self.read_labels(bucket, recent(&there, &with_time(name, now))).await
-    }
-
     /// Reads the labels of all new backups of `name`, and forgets removed ones.
     pub(crate) async fn complete(&mut self, bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
         let there = self.list(bucket, name).await?;
@@ -128,10 +116,6 @@ impl Catalogue {
         self.0.insert(name, Entry { number: identity::number(labels), state });
     }
 
-    pub(crate) fn next_number(&self) -> u64 {
-        self.0.values().map(Entry::rank).max().unwrap_or(0) + 1
-    }
-
     /// Returns the backups of `cluster`, or of all clusters, with the oldest first.
     ///
     /// Backups are first ordered by their Raft log (see [`Entry::log`]): the log with the highest sequence number is
@@ -182,8 +166,9 @@ impl Catalogue {
         Ok(Some(newest))
     }
 
-    pub(crate) fn state(&self, name: &str) -> Option<&DatabaseState> {
-        Some(&self.0.get(name)?.state)
+    /// Returns the clusters that have made backups.
+    pub(crate) fn clusters(&self) -> BTreeSet<&str> {
+        self.0.values().map(|entry| entry.state.cluster_id.as_str()).filter(|id| !id.is_empty()).collect()
     }
 
     /// Returns the backups that aren't kept, of `clusters` that have followed each other in this order.
@@ -195,36 +180,18 @@ impl Catalogue {
     }
 }
 
-/// Returns the last [`RECENT_BACKUPS`] of the sorted `names` up to `now`, and also the last ones overall, which may
-/// come from a clock that was ahead.
-fn recent(names: &[String], now: &str) -> Vec<String> {
-    let past = names.partition_point(|name| name.as_str() <= now);
-    let ahead = names.len().saturating_sub(RECENT_BACKUPS).max(past);
-    [&names[past.saturating_sub(RECENT_BACKUPS)..past], &names[ahead..]].concat()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::recovery::full_backup::stamped;
 
     #[test]
     fn a_time_goes_before_the_last_part() {
         let now = UnixTime::from_secs(1_795_384_487);
-        assert_eq!(with_time("a/b/db.gz", now), "a/b/20261122215447_db.gz");
-        assert_eq!(with_time("db", now), "20261122215447_db");
+        assert_eq!(stamped("a/b/db.gz", &stamp(now)), "a/b/20261122215447_db.gz");
+        assert_eq!(stamped("db", &stamp(now)), "20261122215447_db");
         assert_eq!(time_of("a/b/20261122215447_db.gz"), now);
         assert_eq!(time_of("a/b/\u{e9}"), UnixTime::EPOCH);
-    }
-
-    #[test]
-    fn a_new_leader_reads_few_labels() {
-        let names: Vec<String> = (1000..3000).map(|year| year.to_string()).collect();
-        assert_eq!(recent(&names, "9999"), names[1700..]);
-        // A clock was ahead.
-        assert_eq!(recent(&names, "2026"), [&names[727..1027], &names[1700..]].concat());
-        assert_eq!(recent(&names, "2990"), names[1691..]);
-        assert_eq!(recent(&names[..5], "1002"), names[..5]);
-        assert_eq!(recent(&[], "2026"), [""; 0]);
     }
 
     /// Builds a catalogue. Each backup is given as its name, its cluster with the incarnation, its number, and its
@@ -251,7 +218,6 @@ mod tests {
         let followed = [("2027_a", "c", 50, 50), ("2028_a", "d", 51, 6)];
         assert_eq!(catalogue(&followed).newest().unwrap(), Some("2028_a"));
         assert_eq!(catalogue(&followed).newest_of("c"), Some("2027_a"));
-        assert_eq!(catalogue(&followed).next_number(), 52);
         assert_eq!(catalogue(&[]).newest().unwrap(), None);
         // Some nodes of the cluster still run an older version, and lead now and then.
         let mixed =

@@ -93,7 +93,7 @@ pub struct Backup {
     pub(crate) timestamp: bool,
     /// Which of the timestamped backups are kept. Not in rqlite.
     pub(crate) keep: Keep,
-    /// Whether another cluster's backup may be replaced, after it was copied. Not in rqlite.
+    /// Whether this cluster promotes itself once no other one makes the full backups. Not in rqlite.
     pub(crate) adopt: bool,
     /// Time after which a backup is read back and checked again. Not in rqlite.
     pub(crate) verify: Duration,
@@ -113,6 +113,7 @@ impl Backup {
             if_exists: false,
             latest: false,
             cluster: String::new(),
+            copy: false,
             at: Target::Latest,
             timestamp: self.timestamp,
             has_archive: self.history.is_some(),
@@ -143,6 +144,8 @@ pub struct Restore {
     pub latest: bool,
     /// Id of the cluster whose backups to restore, if the object store has several. Not in rqlite.
     pub cluster: String,
+    /// Whether the object store is a copy that may lack the newest objects. Not in rqlite.
+    pub copy: bool,
     /// Which state to restore. Not in rqlite.
     pub at: Target,
     /// Whether the same file asks for backups with a time in their names, and for a log archive.
@@ -179,6 +182,7 @@ struct File {
     if_exists: bool,
     latest: bool,
     cluster: String,
+    copy: bool,
     at: String,
 }
 
@@ -289,6 +293,7 @@ fn parse_restore(text: &str) -> Result<Restore, Cause> {
         if_exists: file.if_exists,
         latest: file.latest,
         cluster: file.cluster,
+        copy: file.copy,
         at,
         timestamp: file.timestamp,
         has_archive: !file.history.is_null(),

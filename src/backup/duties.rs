@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use super::prefix::Heartbeat;
 use super::publish::Capabilities;
 use rqlite_base::world::UnixTime;
 
@@ -34,14 +33,10 @@ pub(crate) struct PublisherStatus {
     pub duty_errors: [Option<String>; 2],
     /// Whether the object store enforces the conditions of all kinds of writes. `None` until they have been tried.
     pub enforces_conditions: Option<bool>,
-    /// Whether this leader has seen that another cluster owns the prefix, and is running.
-    pub has_seen_owner: bool,
     /// `None` until the object store was tested.
     pub capabilities: Option<Capabilities>,
     /// Names of the newest objects in the object store, as long as this node leads.
     pub newest: Vec<String>,
-    /// The ownership heartbeat that this leader renews, if there is one.
-    pub heartbeat: Option<Heartbeat>,
 }
 
 /// Why an upload has failed, or doesn't make progress.
@@ -57,7 +52,7 @@ impl PublisherStatus {
     /// belongs to an earlier term. This is only a debug assertion: in production, stopping the node would do more harm
     /// than the mistake.
     pub(crate) fn check(&self) {
-        let is_idle = self.newest.is_empty() && self.heartbeat.is_none();
+        let is_idle = self.newest.is_empty();
         debug_assert!(self.begun.is_some() || is_idle, "a node that doesn't publish monitors {:?}", self.newest);
     }
 }

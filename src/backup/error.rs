@@ -30,6 +30,9 @@ pub enum RestoreError {
     /// Several states fit the request, so the operator has to choose one.
     #[error("{0}")]
     Ambiguous(String),
+    /// A person has to say which cluster is the right one.
+    #[error("{0}")]
+    Undecided(String),
     /// The timelines that could not be verified, each with its reason.
     #[error("{}", .0.join("\n"))]
     Unproved(Vec<String>),

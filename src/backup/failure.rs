@@ -5,7 +5,6 @@ use std::io;
 use super::fetch;
 use rqlite_objects::Error;
 use rqlite_store as store;
-use rqlite_store::backup::DatabaseState;
 
 /// Why a round of uploads has failed. The messages are written for operators.
 #[derive(Debug, thiserror::Error)]
@@ -25,15 +24,11 @@ pub enum Failure {
     /// Trying again doesn't help: an operator has to act.
     #[error("{0}")]
     Refused(String),
-    /// The stored backup is newer than this node's data, for example because the node was started from an old disk.
-    #[error("{1} holds a newer state than this node: restore that backup, or choose another name")]
-    Ahead(DatabaseState, String),
-    /// Another node with this cluster's id is running.
     #[error(
-        "another node makes backups to {0}, and one of the two runs from a copy of the other's disk: stop one, or choose another \
-         name for its backups"
+        "the store holds a newer state than this node, from a copy of its disk or from the original: restore that state, or \
+         promote this cluster"
     )]
-    Twin(String),
+    Forked,
     /// Nothing is wrong, but the upload has to wait for a later round.
     #[error("it is too early")]
     Early,

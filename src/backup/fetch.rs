@@ -95,9 +95,21 @@ pub(crate) async fn fetch(
     target: Option<&Path>,
     received: &mut u64,
 ) -> Result<Labels, Error> {
+    fetch_expecting(world, bucket, name, None, target, received).await
+}
+
+/// Like [`fetch`]. If the object's labels have no checksum, its content must have the `expected` one.
+pub(crate) async fn fetch_expecting(
+    world: &World,
+    bucket: &dyn Bucket,
+    name: &str,
+    expected: Option<BackupDigest>,
+    target: Option<&Path>,
+    received: &mut u64,
+) -> Result<Labels, Error> {
     let unread = |error| Error::from(error).naming(name);
     let (found, mut content) = bucket.read(name).await.map_err(unread)?;
-    let digest = identity::digest(&found.labels);
+    let digest = identity::digest(&found.labels).or(expected);
     let size_max = digest.as_ref().map_or(u64::MAX, |digest| digest.size);
     let disk = world.disk.clone();
     let path = target.map(Path::to_path_buf);

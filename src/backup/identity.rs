@@ -9,7 +9,7 @@ use rqlite_db::backup::BackupDigest;
 use rqlite_objects::{Labels, Location};
 use rqlite_store::backup::DatabaseState;
 pub(crate) use rqlite_store::origin::Origin;
-use rqlite_store::points::EntryId;
+use rqlite_store::points::{EntryId, Mark};
 
 pub(crate) const CLUSTER: &str = "rqlite-cluster";
 const INCARNATION: &str = "rqlite-incarnation";
@@ -25,19 +25,8 @@ const NUMBER: &str = "rqlite-number";
 const ARCHIVE: &str = "rqlite-archive";
 /// Identifies the public keys with which the backup is encrypted.
 const KEYS: &str = "rqlite-keys";
-
-/// Who has made an object, from the point of view of one cluster.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Owner {
-    /// A backup of this cluster, in this state.
-    Ours(DatabaseState),
-    /// The backup that the cluster's database was loaded from.
-    Origin,
-    /// A backup made by rqlite, which doesn't record the cluster.
-    Rqlite,
-    /// A backup of another cluster, or no backup at all.
-    Foreign,
-}
+/// The last write of a client that the backup has, as a [`Mark`].
+pub(crate) const WRITTEN: &str = "rqlite-written";
 
 /// Returns the labels for a backup that goes to `location`.
 pub(crate) fn labels(
@@ -95,6 +84,11 @@ pub(crate) fn state(labels: &Labels) -> Option<DatabaseState> {
     })
 }
 
+/// Returns the last write in a backup, or `None` if an older release made it.
+pub(crate) fn written(labels: &Labels) -> Option<Mark> {
+    Mark::parse(labels.get(WRITTEN)?)
+}
+
 /// Returns the number of a backup, or 0 if an older release made it.
 pub(crate) fn number(labels: &Labels) -> u64 {
     labels.get(NUMBER).and_then(|number| number.parse().ok()).unwrap_or(0)
@@ -123,28 +117,14 @@ pub(crate) fn describe(location: &Location, labels: &Labels) -> String {
     }
 }
 
-/// Returns who has made an object with these labels, from the point of view of the cluster `cluster_id`. `origin` is
-/// that cluster's [`Origin`] as a string, or empty.
-pub(crate) fn owner(location: &Location, labels: &Labels, cluster_id: &str, origin: &str) -> Owner {
-    let origin = Origin::parse(origin).sha256;
-    let is_origin = !origin.is_empty() && labels.get(SHA256) == Some(&origin);
-    match state(labels) {
-        Some(state) if state.cluster_id == cluster_id => Owner::Ours(state),
-        _ if is_origin => Owner::Origin,
-        None if labels.contains_key(location.index_label()) => Owner::Rqlite,
-        _ => Owner::Foreign,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::path::PathBuf;
 
     use super::*;
-    use rqlite_store::points::TimelineEntry;
 
     #[test]
-    fn labels_identify_the_owner() {
+    fn labels_identify_the_state() {
         let location = Location::Folder { directory: PathBuf::from("/d"), name: "n".into() };
         let state = DatabaseState {
             cluster_id: "c".into(),
@@ -158,15 +138,7 @@ mod tests {
         assert_eq!(number(&labels), 3);
         assert_eq!(describe(&location, &labels), "the state of cluster c after log entry 17, of 2026-11-22T21:54:47Z");
 
-        assert_eq!(owner(&location, &labels, "c", ""), Owner::Ours(state));
-        assert_eq!(owner(&location, &labels, "other", "ab"), Owner::Origin);
-        let recovered = Origin { sha256: "ab".into(), end: Some(TimelineEntry { timeline: "line".into(), index: 20 }) };
-        assert_eq!(Origin::parse(&recovered.to_string()), recovered);
-        assert_eq!(owner(&location, &labels, "other", &recovered.to_string()), Owner::Origin);
-        assert_eq!(owner(&location, &labels, "other", "cd"), Owner::Foreign);
-        let rqlite = Labels::from([("id".into(), "17".into())]);
-        assert_eq!(owner(&location, &rqlite, "c", ""), Owner::Rqlite);
-        assert_eq!(owner(&location, &Labels::new(), "c", ""), Owner::Foreign);
+        assert_eq!(super::state(&labels), Some(state));
         let mut evil = labels.clone();
         evil.insert(CLUSTER.into(), "/../x".into());
         assert_eq!(super::state(&evil), None);

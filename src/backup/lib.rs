@@ -9,13 +9,14 @@
 //! One [`publisher`] uploads the full backups, and a second one writes the log archive. [`publish`] writes an object
 //! conditionally. The labels (object metadata) of a backup say which state of which cluster it holds ([`identity`]).
 //! With them, the leader avoids uploading an unchanged database again, and overwriting the backups of another cluster.
-//! [`prefix`] chooses the name under which a cluster's backups are stored. The [`manifest`] records which backups are
-//! the newest.
+//! [`prefix`] chooses the name under which a cluster's backups are stored. The [`manifest`] records which backups
+//! exist, and [`lineage`] decides whose a recovery takes.
 
 pub mod archive;
 mod backup_state;
 pub mod backups;
 pub mod config;
+mod document;
 mod download;
 mod duties;
 mod embedded;
@@ -23,11 +24,13 @@ mod error;
 mod failure;
 mod fetch;
 mod identity;
+mod lineage;
 pub mod manifest;
 pub mod named_points;
 mod on_demand;
 mod pace;
 pub mod probe;
+mod promotion;
 pub mod recovery;
 mod requests;
 pub mod restore;
@@ -52,6 +55,7 @@ use rqlite_base::world::World;
 use rqlite_objects::{self as objects, Http};
 
 pub use error::{Cause, RestoreError};
+pub use lineage::candidates::Candidate;
 
 /// The configuration files of `-auto-backup` and `-auto-restore`, read and checked before the node does anything else.
 pub struct Auto {
@@ -83,7 +87,11 @@ impl Auto {
         let backup = backup.map(|path| config::backup(world, path)).transpose().map_err(Error::Backup)?;
         let restore = restore.map(|path| config::restore(world, path)).transpose().map_err(Error::Restore)?;
         let http = Http::new(world).map_err(Error::Client)?;
-        if let Some(backup) = &backup {
+        // Preparing a directory creates it. The restore would then take a volume that isn't mounted for an empty store.
+        let is_unmounted = restore.as_ref().is_some_and(|restore| store_errors::is_missing(world, &restore.location));
+        if let Some(backup) = &backup
+            && !(is_unmounted && store_errors::is_missing(world, &backup.location))
+        {
             let prepared = store_errors::prepare(world, &http, &backup.location);
             prepared.map_err(config::invalid(config::BACKUP_FILE)).map_err(Error::Backup)?;
         }

@@ -122,7 +122,7 @@ impl AutoBackups {
         // production would then delete their base backups.
         let cluster = self.store.archive().archive_progress(QUORUM_TIMEOUT).await.map_err(unavailable)?.cluster_id;
         let is_foreign = !names.find(name).await.is_ok_and(|found| found.is_none_or(|point| point.cluster == cluster));
-        if is_foreign && (self.is_contested().await || !self.keeper.owns_prefix()) {
+        if is_foreign && (self.is_contested().await || !self.job.prefix.is_held()) {
             return Err(unavailable(format!(
                 "the name stays, because this cluster hasn't given it, and {OTHER_CLUSTER}"
             )));

@@ -1,7 +1,7 @@
 //! Backs up immediately, for `POST /auto-backup`.
 //!
 //! A successful upload doesn't prove that the data is safe: somebody may have removed the objects that the upload
-//! builds on, or the manifest may name another cluster. The leader therefore also checks the stored objects, and looks
+//! builds on, or another cluster may have other writes. The leader therefore also checks the stored objects, and looks
 //! for the newest state in the same way as a recovery.
 
 use std::time::Duration;
@@ -11,12 +11,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::archive::archiver::Archiver;
 use super::backup_state::AutoBackups;
 use super::duties::{Duty, QUORUM_TIMEOUT};
-use super::error::RestoreError;
-use super::fetch;
-use super::manifest::Standing;
-use super::recovery::full_backup::FullBackup;
-use super::recovery::newest::Newest;
-use rqlite_objects::Error;
+use super::lineage::rule::{Verdict, decide};
 use rqlite_store::backup::DatabaseState;
 
 /// Pause before the object store is checked again. It doubles each time, up to [`PAUSE_MAX`].
@@ -46,8 +41,7 @@ impl AutoBackups {
         };
         done.unwrap_or_else(|_| {
             let why = self.archiver().and_then(Archiver::failure).or(self.failure()).or(lacking);
-            let why = why
-                .unwrap_or("the upload is still running, or waits for another cluster that may own the prefix".into());
+            let why = why.unwrap_or("the upload is still running".into());
             Err(format!("the store doesn't have everything yet: {why}"))
         })
     }
@@ -63,7 +57,7 @@ impl AutoBackups {
     async fn upload_until_safe(&self, is_full: bool, lacking: &mut Option<String>) -> Result<(), String> {
         self.job.reloads.ask().await;
         let state = self.store.backups().state(QUORUM_TIMEOUT).await.map_err(|error| error.to_string())?;
-        let Some((wanted, _)) = state else { return Ok(()) };
+        let Some(wanted) = state else { return Ok(()) };
         let mut pause = PAUSE_MIN;
         loop {
             if let Some(archiver) = self.archiver() {
@@ -89,12 +83,11 @@ impl AutoBackups {
         }
     }
 
-    /// Whether a recovery would take another cluster, or would ask the operator to choose one, according to the newest
-    /// manifest.
+    /// Whether a recovery would take another cluster, or would ask the operator to choose one.
     pub(crate) async fn is_contested(&self) -> bool {
-        self.keeper.try_update().await;
-        self.keeper.standing().is_some_and(|standing| standing != Standing::Current)
-            || self.contesting_cluster().is_some()
+        self.recorder.look_again();
+        drop(self.recorder.refresh().await);
+        self.conflict().is_some()
     }
 
     /// Checks that a recovery would get the `wanted` state or a later one. If `is_full` is set, also checks that the
@@ -104,33 +97,30 @@ impl AutoBackups {
         if let Some(why) = of_archive.or(self.duty_error(Duty::Check).filter(|_| is_full)) {
             return Err(Obstacle::Lacking(why));
         }
-        let id = &wanted.cluster_id;
-        if self.is_contested().await {
-            return Err(Obstacle::Contested(format!(
-                "the store has the writes, but another cluster uses the same settings, so a recovery takes them only with \
-                 \"cluster\": \"{id}\""
-            )));
-        }
         let lacking = |why: &dyn ToString| Obstacle::Lacking(why.to_string());
-        let bucket = self.bucket().map_err(|why| lacking(&why))?;
-        let newest = match Newest::find(&*bucket, &self.job.settings.for_recovery(), &mut |_| ()).await {
-            // The account may only write full backups, and can't read them. The successful upload is the only evidence
-            // available.
-            _ if !self.capabilities().may_read && self.archiver().is_none() => return Ok(()),
-            Err(RestoreError::Read(fetch::Error::Store(Error::Forbidden(_)))) if self.archiver().is_none() => {
-                return Ok(());
-            }
-            newest => newest.map_err(|why| lacking(&why))?,
+        self.recorder.look_again();
+        let view = self.recorder.refresh().await.map_err(|why| lacking(&why))?;
+        self.keeper.try_update().await;
+        if let Some(why) = self.conflict().or(self.lost_store()) {
+            return Err(Obstacle::Contested(format!("the writes are uploaded, but {why}")));
+        }
+        // The account may only write full backups, and can't read them. The successful upload is the only evidence.
+        if !self.capabilities().may_read && self.archiver().is_none() {
+            return Ok(());
+        }
+        // This cluster has all writes of the store, so a recovery takes a line that has at least those of its own lines.
+        let has_wanted = |is_timeline: bool| {
+            let mut own = view.record.open().filter(|line| line.cluster == view.leader.cluster);
+            own.any(|line| {
+                line.timeline().is_some() == is_timeline
+                    && line.found.as_ref().is_some_and(|found| found.last >= wanted.changed)
+            })
         };
-        let backup = newest.backup.as_ref().and_then(FullBackup::state).filter(|state| state.cluster_id == *id);
-        let in_backup = backup.is_some_and(|state| state.changed >= wanted.changed);
-        let last = newest
-            .tail
-            .as_ref()
-            .filter(|tail| tail.cluster == *id && !tail.timeline.bases.is_empty())
-            .and_then(|tail| tail.last.as_ref().ok());
-        let in_archive = last.is_some_and(|last| last.id() >= wanted.changed);
-        if (in_backup || !is_full) && (in_archive || self.archiver().is_none()) {
+        let (in_backup, in_archive) = (has_wanted(false), has_wanted(true));
+        if matches!(decide(view.record.open()), Verdict::Take(_))
+            && (in_backup || !is_full)
+            && (in_archive || self.archiver().is_none())
+        {
             Ok(())
         } else {
             Err(lacking(&"a recovery doesn't find the newest objects"))

@@ -22,9 +22,9 @@ pub(crate) struct Pace {
 }
 
 impl Pace {
-    /// `interval` is the usual time between two checks. The check never slows down to more than `interval_max`.
-    pub(crate) fn new(store: &Store, interval: Duration, interval_max: Duration) -> Self {
-        let interval_max = interval_max.min(interval.saturating_mul(SLOWDOWN_MAX));
+    /// `interval` is the usual time between two checks.
+    pub(crate) fn new(store: &Store, interval: Duration) -> Self {
+        let interval_max = interval.saturating_mul(SLOWDOWN_MAX);
         let now = Instant::now();
         Self { store: store.clone(), interval_max, command_bytes: 0, active_at: now, checked_at: now }
     }

@@ -18,9 +18,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::duties::{Duty, PublisherStatus, UploadError};
 use super::failure::Failure;
+use super::lineage::recorder::Recorder;
 use super::manifest::keeper::Keeper;
 use super::pace::Pace;
-use super::prefix::Heartbeat;
 use super::publish::Capabilities;
 use super::requests::Requests;
 use rqlite_base::go;
@@ -31,7 +31,6 @@ use rqlite_objects::dialect::{ConditionForm, WriteKind};
 use rqlite_objects::retry::RetryPolicy;
 use rqlite_objects::{Bucket, Error, Http, Location};
 use rqlite_store::Store;
-use rqlite_store::archive::has_begun;
 
 /// Pause before a failed round is tried again. It doubles after each failure, up to [`BACKOFF_MAX`].
 const BACKOFF_MIN: Duration = Duration::from_secs(1);
@@ -74,8 +73,8 @@ pub trait Job {
     /// changed it.
     fn forget(memory: &mut Self::Memory);
 
-    /// Records a failure, for the metrics and the next round.
-    fn record_failure(&self, _failure: &Failure, _memory: &mut Self::Memory) {}
+    /// Records a failure, for the metrics.
+    fn record_failure(&self, _failure: &Failure) {}
 
     /// Returns the error message for the case that somebody has removed the object `name`.
     fn removed_message(name: &str) -> String;
@@ -90,6 +89,7 @@ pub struct Publisher<T> {
     pub(crate) metrics: Arc<Metrics>,
     pub job: T,
     pub(crate) keeper: Arc<Keeper>,
+    pub(crate) recorder: Arc<Recorder>,
     health: Arc<Mutex<PublisherStatus>>,
     /// Signals that somebody else has changed the objects, so the next round must begin at once and read them again.
     pub(crate) store_changed: Notify,
@@ -105,6 +105,7 @@ pub(crate) struct Context<'a> {
     pub location: &'a Location,
     pub metrics: &'a Arc<Metrics>,
     pub keeper: Arc<Keeper>,
+    pub recorder: Arc<Recorder>,
 }
 
 impl<T> Publisher<T> {
@@ -117,6 +118,7 @@ impl<T> Publisher<T> {
             metrics: context.metrics.clone(),
             job,
             keeper: context.keeper.clone(),
+            recorder: context.recorder.clone(),
             health,
             store_changed: Notify::new(),
             rounds: Requests::default(),
@@ -139,11 +141,6 @@ impl<T> Publisher<T> {
 
     pub(crate) fn health(&self) -> MutexGuard<'_, PublisherStatus> {
         self.health.lock()
-    }
-
-    /// Returns the timeline that the cluster writes, if it has one.
-    pub(crate) fn timeline(&self) -> Option<String> {
-        Some(self.store.log().applied_end().timeline).filter(|timeline| has_begun(timeline))
     }
 
     pub(crate) fn capabilities(&self) -> Capabilities {
@@ -258,7 +255,6 @@ where
                     Self::forget(&mut memory);
                     let mut health = self.health();
                     health.begun = None;
-                    health.heartbeat = None;
                     health.newest.clear();
                     health.duty_errors = Default::default();
                     health.error.take_if(|error| error.is_outage);
@@ -270,9 +266,9 @@ where
                 }
                 Err(Failure::Early) => due = now + interval.min(FIRST_ROUND_WAIT_MAX),
                 Err(failure) => {
-                    self.record_failure(&failure, &mut memory);
+                    self.record_failure(&failure);
                     self.report(&failure.to_string());
-                    is_refused = matches!(failure, Failure::Refused(_) | Failure::Ahead(..) | Failure::Twin(_));
+                    is_refused = matches!(failure, Failure::Refused(_));
                     if !is_refused && now + backoff < next {
                         due = now + backoff;
                         backoff = BACKOFF_MAX.min(backoff * 2);
@@ -295,35 +291,20 @@ where
         }
     }
 
-    /// Periodically checks that the newest objects still exist, and renews the ownership heartbeat.
+    /// Periodically checks that the newest objects still exist.
     async fn monitor(&self, interval: Duration) {
-        let mut pace = Pace::new(&self.store, interval, Duration::MAX);
-        let mut version = None;
+        let mut pace = Pace::new(&self.store, interval);
         loop {
             sleep(interval).await;
-            let is_due = pace.is_due();
-            let PublisherStatus { newest, heartbeat, enforces_conditions, .. } = self.health().clone();
-            version.take_if(|_| enforces_conditions != Some(true));
-            // The heartbeat is renewed even before there is any object to check, because the first upload can take
-            // longer than other clusters wait for a heartbeat.
-            if newest.is_empty() && heartbeat.is_none() || !self.store.is_leader() {
+            let newest = self.health().newest.clone();
+            if !pace.is_due() || newest.is_empty() || !self.store.is_leader() {
                 continue;
             }
-            let heartbeat = heartbeat.map(|heartbeat| Heartbeat { timeline: self.timeline(), ..heartbeat });
-            let wanted = if is_due { &newest[..] } else { &[] };
-            let checked = async { check_newest(&*self.bucket()?, wanted, heartbeat.as_ref(), &mut version).await };
-            match checked.await {
+            match async { first_gone(&*self.bucket()?, &newest).await }.await {
                 // If a round has uploaded newer objects during the check, the missing object doesn't matter any more.
-                Ok((gone, is_ours)) if (gone.is_some() || !is_ours) && self.health().newest == newest => {
+                Ok(Some(gone)) if self.health().newest == newest => {
                     self.health().newest.clear();
-                    let why = match (gone, heartbeat) {
-                        (_, Some(heartbeat)) if !is_ours => {
-                            self.health().heartbeat = None;
-                            format!("another cluster has taken over the backup prefix {}", heartbeat.name)
-                        }
-                        (gone, _) => Self::removed_message(&gone.unwrap_or_default()),
-                    };
-                    self.report(&why);
+                    self.report(&Self::removed_message(gone));
                     self.store_changed.notify_one();
                 }
                 Ok(_) => {}
@@ -399,110 +380,14 @@ impl RetryPolicy for WhileLeading {
     }
 }
 
-/// Returns which of the newest objects is gone, if any. Also renews the heartbeat, and returns whether the prefix still
-/// belongs to this cluster. `version`: see [`Heartbeat::renew`].
-async fn check_newest(
-    bucket: &dyn Bucket,
-    newest: &[String],
-    heartbeat: Option<&Heartbeat>,
-    version: &mut Option<String>,
-) -> Result<(Option<String>, bool), Error> {
-    let mut gone = None;
+/// Returns which of the `newest` objects is gone, if any.
+async fn first_gone<'a>(bucket: &dyn Bucket, newest: &'a [String]) -> Result<Option<&'a String>, Error> {
     for name in newest {
         let found = bucket.head(name).await;
         // An account that may not read can't know whether the object exists.
         if !matches!(found, Err(Error::Forbidden(_))) && found?.is_none() {
-            gone = Some(name.clone());
-            break;
+            return Ok(Some(name));
         }
     }
-    // The heartbeat is renewed last. If somebody has emptied the bucket during the check, this recreates the heartbeat,
-    // by which this cluster finds its prefix again.
-    let is_ours = match heartbeat {
-        Some(heartbeat) => heartbeat.renew(bucket, version).await?,
-        None => true,
-    };
-    Ok((gone, is_ours))
-}
-
-#[cfg(test)]
-#[allow(clippy::disallowed_methods)]
-mod tests {
-    use std::fs;
-    use std::path::PathBuf;
-
-    use async_trait::async_trait;
-
-    use super::*;
-    use crate::prefix::BackupPrefix;
-    use rqlite_base::world::UnixTime;
-    use rqlite_objects::folder::Folder;
-    use rqlite_objects::{Condition, Content, Labels, Listing, ObjectInfo, Upload, put};
-    use rqlite_os as os;
-
-    /// An object store that somebody empties right before the object `name` is looked for.
-    struct Emptied {
-        name: &'static str,
-        path: PathBuf,
-        folder: Folder,
-    }
-
-    #[async_trait]
-    impl Bucket for Emptied {
-        async fn head(&self, name: &str) -> Result<Option<ObjectInfo>, Error> {
-            if name == self.name {
-                fs::remove_dir_all(&self.path).unwrap();
-                fs::create_dir(&self.path).unwrap();
-            }
-            self.folder.head(name).await
-        }
-
-        async fn read(&self, name: &str) -> Result<(ObjectInfo, Content), Error> {
-            self.folder.read(name).await
-        }
-
-        async fn write(
-            &self,
-            name: &str,
-            labels: &Labels,
-            condition: Condition,
-            size: u64,
-        ) -> Result<Box<dyn Upload>, Error> {
-            self.folder.write(name, labels, condition, size).await
-        }
-
-        async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
-            self.folder.names(prefix).await
-        }
-
-        fn list_under(&self, directory: &str, after: &str) -> Listing {
-            self.folder.list_under(directory, after)
-        }
-
-        async fn remove(&self, name: &str) -> Result<(), Error> {
-            self.folder.remove(name).await
-        }
-
-        async fn remove_unfinished(&self, name: &str, now: UnixTime) -> Result<(), Error> {
-            self.folder.remove_unfinished(name, now).await
-        }
-    }
-
-    #[tokio::test]
-    async fn a_cluster_keeps_its_prefix_although_the_store_is_emptied() {
-        let directory = tempfile::tempdir().unwrap();
-        let world = os::world();
-        let path = directory.path().join("store");
-        fs::create_dir(&path).unwrap();
-        let bucket = Emptied { name: "db.copy", folder: Folder::open(&world, &path), path };
-        put(&bucket, "db.copy", &Labels::new(), Condition::None, "content".into()).await.unwrap();
-        let heartbeat =
-            Heartbeat { world, name: "db.copy".into(), cluster: "copy".into(), process: "1".into(), timeline: None };
-        assert_eq!(heartbeat.renew(&bucket, &mut None).await, Ok(true));
-
-        let checked = check_newest(&bucket, &["db.copy".into()], Some(&heartbeat), &mut None).await;
-        assert_eq!(checked, Ok((Some("db.copy".into()), true)));
-        // The leader now forgets what it knew of the object store. The original's prefix is free too.
-        assert_eq!(BackupPrefix::default().find(&bucket.folder, "db", "copy").await, Ok(Some("db.copy".into())));
-    }
+    Ok(None)
 }

@@ -2,19 +2,18 @@
 //! they can't disagree.
 //!
 //! ```text
-//! manifest ─► its current line ─┬─► the end of its timeline ─┬─► whichever has the later log entry
-//!                               └─► its newest full backup ──┘
+//! evidence ─► the line with all writes ─► its full backup, or the end of its timeline
 //! ```
 //!
 //! A recovery never falls back to an older state by itself, because a cluster that has accepted writes on top of an
 //! older state can't get the newer state back. Instead, the recovery fails, names the object that it needs, and lists
 //! the [`alternatives`].
 
-mod choice;
 pub(crate) mod full_backup;
 pub(crate) mod newest;
 pub(crate) mod tail;
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,10 +27,14 @@ use super::archive::restorable::Restorable;
 use super::archive::restore::{Access, OnProgress, RecoveryPoint, Replaying, Restored};
 use super::archive::timelines;
 use super::config::Restore;
+use super::document::Document;
 use super::error::RestoreError;
-use super::fetch::{self, fetch};
+use super::fetch::{self, fetch_expecting};
 use super::identity::{self, Origin};
-use super::manifest::{self, Line, manifest_name};
+use super::lineage::evidence::Evidence;
+use super::lineage::record::{Record, Status};
+use super::lineage::rule::Verdict;
+use super::manifest::Manifest;
 use super::prefix::heartbeat_name;
 use super::store_errors;
 pub use super::target::{RecoverySource, Target};
@@ -57,8 +60,8 @@ pub struct Recovered {
     pub state: String,
     /// Unix time up to which the database has all writes. `None` for a backup made by rqlite.
     pub until: Option<UnixTime>,
-    /// The origin to record for a cluster that starts with this database. If `None`, the checksum of the file is used.
-    pub(crate) origin: Option<Origin>,
+    /// The origin to record for a cluster that starts with this database.
+    pub(crate) origin: Origin,
     /// Warnings for the operator: why the object store may have a newer state after all, and damage that the recovery
     /// has worked around.
     pub warnings: Vec<String>,
@@ -117,7 +120,7 @@ fn recover_with<'a>(
             Target::Only(source) => Some(*source),
             Target::Latest => None,
         };
-        let newest = Newest::find(&*bucket, settings, &mut *recovery.on_progress).await?;
+        let newest = Newest::find(&*bucket, settings).await?;
         let Newest { backup, tail, .. } = &newest;
         // If both sources have the same state, access on demand prefers the archive, because a full backup would have
         // to be downloaded completely.
@@ -142,11 +145,13 @@ fn recover_with<'a>(
                 (recovered, _) => recovered?,
             },
         };
-        let sha256 = backup.as_ref().and_then(FullBackup::sha256).unwrap_or_default();
-        let origin = tail.as_ref().map(|tail| Origin {
-            sha256,
-            end: Some(TimelineEntry { timeline: tail.timeline.name.clone(), index: tail.end() }),
-        });
+        // A running cluster may have replaced its full backup since the choice was made.
+        let is_replaced = recovered.source == RecoverySource::Backup
+            && backup.as_ref().is_none_or(|backup| backup.marks() != recovered.origin.marks);
+        let mut origin = newest.origin;
+        if is_replaced {
+            origin.marks.clone_from(&recovered.origin.marks);
+        }
         Ok(Recovered { origin, warnings: [newest.warnings, recovered.warnings].concat(), ..recovered })
     };
     Box::pin(recovering.map_err(|error| store_errors::explain(world, &settings.location, error)))
@@ -155,7 +160,7 @@ fn recover_with<'a>(
 /// Whether the object store has a log archive that a recovery would consider.
 pub async fn has_archive(http: &Http, settings: &Restore) -> Result<bool, RestoreError> {
     let bucket = settings.location.open(http)?;
-    Ok(Newest::find(&*bucket, settings, &mut |_| ()).await?.tail.is_some())
+    Ok(Newest::find(&*bucket, settings).await?.tail.is_some())
 }
 
 /// Whether the object store is known to have nothing of the database that `settings` name. Fails if the object store
@@ -167,7 +172,7 @@ pub async fn is_empty(world: &World, http: &Http, settings: &Restore) -> Result<
         // Unlike a request for one object, a listing fails if the bucket doesn't exist.
         let names = bucket.names(objects::split(name).0).await?;
         let mut is_empty = !names.iter().any(|found| found == name || objects::has_time(name, found));
-        for name in [name.to_string(), manifest_name(name), heartbeat_name(name)] {
+        for name in [name.to_string(), Manifest::name(name), Record::name(name), heartbeat_name(name)] {
             is_empty &= bucket.head(&name).await?.is_none();
         }
         Ok(is_empty && bucket.list_under(&timelines::root_of(name), "").try_next().await?.is_none())
@@ -195,7 +200,12 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
     Box::pin(async move {
         let (Target::Latest, Ok(bucket)) = (&settings.at, settings.location.open(http)) else { return Vec::new() };
         let bucket: Arc<dyn Bucket> = bucket.into();
-        let newest = Newest::find(&*bucket, settings, &mut |_| ()).await.ok();
+        let newest = Newest::find(&*bucket, settings).await;
+        // A question lists its own candidates, and `continue_on_failure` must not answer it.
+        if matches!(newest, Err(RestoreError::Undecided(_))) {
+            return Vec::new();
+        }
+        let newest = newest.ok();
         let mut found = Vec::new();
         if newest.as_ref().is_none_or(|newest| newest.source == RecoverySource::Archive)
             && let Ok(Some(backup)) = full_backup::find(&*bucket, settings).await
@@ -227,12 +237,35 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
     })
 }
 
-/// Returns what is left of the manifest's current timeline, unless another line may have replaced it.
+/// Returns what is left of the timeline that has had the newest writes.
 async fn current_end(bucket: &dyn Bucket, settings: &Restore) -> Option<TimelineEnd> {
-    let manifest = manifest::read(bucket, settings.location.name()).await.ok()??.manifest;
-    let line = manifest.current().filter(|line| settings.cluster.is_empty() || settings.cluster == line.cluster)?;
-    let is_contested = manifest.lines.iter().any(Line::is_claiming);
-    TimelineEnd::of_line(bucket, &timelines::root(&settings.location), line).await.ok()?.filter(|_| !is_contested)
+    let evidence = Evidence::gather(bucket, settings).await.ok()?;
+    let Verdict::Incomplete(line) = evidence.verdict(settings) else { return None };
+    evidence.record.lines_of(&line.cluster).rev().find_map(|line| evidence.tail_of(line)).cloned()
+}
+
+/// Returns, for the name of each timeline, whose it is and what a recovery does with it.
+pub async fn standings(bucket: &dyn Bucket, settings: &Restore) -> Result<BTreeMap<String, String>, RestoreError> {
+    let evidence = Evidence::gather(bucket, settings).await?;
+    let verdict = evidence.verdict(&Restore { cluster: String::new(), ..settings.clone() });
+    let mut standings = BTreeMap::new();
+    for line in &evidence.record.lines {
+        let Some(timeline) = line.timeline() else { continue };
+        let is_last = evidence.record.open().rfind(|other| other.cluster == line.cluster && other.timeline().is_some())
+            == Some(line);
+        let standing = match &verdict {
+            _ if line.status == Status::SetAside => "set aside, so a recovery takes it only with \"at\"",
+            Verdict::Take(taken) | Verdict::Incomplete(taken)
+                if *taken == line || taken.timeline().is_none() && taken.cluster == line.cluster && is_last =>
+            {
+                "the current timeline, which a recovery takes"
+            }
+            Verdict::Ask(lines) if lines.contains(&line) => "it has writes that another line lacks, so a recovery asks",
+            _ => "an earlier timeline",
+        };
+        standings.insert(timeline.to_string(), format!("cluster {}: {standing}", line.cluster));
+    }
+    Ok(standings)
 }
 
 /// Adds to an error what the operator can do instead.
@@ -265,7 +298,11 @@ async fn from_backup(
     }
     recovery.world.disk.create_dir(recovery.directory)?;
     let path = recovery.directory.join("backup.sqlite");
-    let fetched = fetch(recovery.world, &**recovery.bucket, name, Some(&path), recovery.received).await;
+    // In a copy that has lost the metadata, an older backup of the same size passes for the one in the manifest.
+    let expected =
+        if settings.copy { None } else { backup.and_then(|backup| identity::digest(backup.labels.as_ref()?)) };
+    let fetched =
+        fetch_expecting(recovery.world, &**recovery.bucket, name, expected, Some(&path), recovery.received).await;
     let labels = fetched.map_err(|error| match (backup, location.unencrypted(), error) {
         (Some(_), _, error) => error.into(),
         // For a directory, the underlying error would only repeat this message.
@@ -279,13 +316,16 @@ async fn from_backup(
     let labels = known.unwrap_or(labels);
     let state = format!("{name}, {}", identity::describe(location, &labels));
     let until = identity::time(&labels);
+    // The backup may have been replaced since it was found.
+    let read = FullBackup { name: name.into(), size: backup.map_or(0, |backup| backup.size), labels: Some(labels) };
+    let origin = Origin { sha256: read.sha256().unwrap_or_default(), marks: read.marks(), ..Origin::default() };
     Ok(Recovered {
         file: path.clone().into(),
         path,
         source: RecoverySource::Backup,
         state,
         until,
-        origin: None,
+        origin,
         warnings: Vec::new(),
     })
 }
@@ -296,12 +336,7 @@ async fn from_point(
     location: &Location,
     point: &RecoveryPoint,
 ) -> Result<Recovered, RestoreError> {
-    let restored = recovery.restore(location, point).await?;
-    let origin = Origin {
-        sha256: String::new(),
-        end: Some(TimelineEntry { timeline: restored.timeline.clone(), index: restored.index }),
-    };
-    Ok(Recovered { origin: Some(origin), ..from_archive(restored) })
+    recovery.restore(location, point).await.map(from_archive)
 }
 
 /// Recovers the end of a timeline.
@@ -314,6 +349,7 @@ async fn from_timeline(recovery: &mut Replaying<'_>, tail: &TimelineEnd) -> Resu
 
 fn from_archive(Restored { path, file, timeline, index, time, passed_over }: Restored) -> Recovered {
     let state = format!("the state of timeline {timeline} after log entry {index}");
+    let origin = Origin { end: Some(TimelineEntry { timeline, index }), ..Origin::default() };
     let warnings = Vec::from_iter(passed_over.map(|why| format!("{why}; an older base backup has served instead")));
-    Recovered { path, file, source: RecoverySource::Archive, state, until: Some(time), origin: None, warnings }
+    Recovered { path, file, source: RecoverySource::Archive, state, until: Some(time), origin, warnings }
 }

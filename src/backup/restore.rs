@@ -101,9 +101,9 @@ impl Restore {
                     Err(error) => return self.fail(Error::Download(error)),
                 };
                 recovered.warnings.iter().for_each(|warning| tracing::warn!("auto-restore: {warning}"));
-                let origin = recovered.origin.as_ref().map(ToString::to_string);
+                let origin = recovered.origin.clone();
                 self.recovered.send_replace(Some(recovered));
-                match self.store.loads().load_initial(file, origin).await {
+                match self.store.loads().load_initial(file, &origin).await {
                     Ok(()) => {
                         tracing::info!("node auto-restored successfully from {location}");
                         self.metrics.store.num_auto_restores.increment();
@@ -269,7 +269,7 @@ impl Restore {
                 backoff = BACKOFF_MIN;
             }
             let left = self.settings.timeout.saturating_sub(advanced.elapsed());
-            if left.is_zero() {
+            if left.is_zero() || matches!(error, RestoreError::Undecided(_)) {
                 return Err(error);
             }
             tracing::warn!("auto-restore: {error}; trying again");

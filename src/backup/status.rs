@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use super::backup_state::{AutoBackups, BackupStatus};
 use super::duties::Duty;
-use super::manifest::Standing;
 use super::publish::Capabilities;
 use rqlite_base::go;
 use rqlite_base::go::time::rfc3339;
@@ -34,7 +33,7 @@ impl AutoBackups {
             "last_check_error": self.duty_error(Duty::Check).unwrap_or_default(),
             "last_removal_error": self.duty_error(Duty::Removal).unwrap_or_default(),
         });
-        if let Some(standing) = self.keeper.standing().filter(|_| self.age().is_some()) {
+        if let Some(standing) = self.recorder.role().filter(|_| self.age().is_some()) {
             status["standing"] = json!(standing);
         }
         if self.http.dialect().omits_conditions() || health.capabilities.is_some_and(|found| !found.is_conditional) {
@@ -67,23 +66,9 @@ impl AutoBackups {
         self.backup_status().damaged.clone()
     }
 
-    /// Returns why the last update of the manifest has failed, if this node still leads.
+    /// Returns why the last update of the record or the manifest has failed, if this node still leads.
     pub fn manifest_error(&self) -> Option<String> {
-        self.age().and(self.keeper.error())
-    }
-
-    /// Returns the cluster that may have replaced this one while it was down.
-    pub fn contesting_cluster(&self) -> Option<String> {
-        let known = self.age().and(self.keeper.known())?;
-        known.line().filter(|line| line.standing == Standing::Current)?;
-        Some(known.manifest.contesting()?.cluster.clone())
-    }
-
-    /// Returns the cluster that the manifest calls current, if that cluster is lost and this one has kept running.
-    pub fn outlived_cluster(&self) -> Option<String> {
-        let known = self.age().and(self.keeper.known())?;
-        known.line().filter(|line| line.standing == Standing::Outlived)?;
-        Some(known.manifest.current()?.cluster.clone())
+        self.age().and(self.recorder.error().or(self.keeper.error()))
     }
 
     /// Describes the newest backup, as far as this process knows it.

@@ -31,6 +31,11 @@ pub fn prepare(world: &World, http: &Http, location: &Location) -> Result<(), Er
     })
 }
 
+/// Whether the object store is a directory that doesn't exist.
+pub(crate) fn is_missing(world: &World, location: &Location) -> bool {
+    matches!(is_directory(world, location), Some((_, Err(ErrorKind::NotFound))))
+}
+
 /// Adds the likely cause to an error from reading the object store. Without this, a volume that isn't mounted would
 /// look like an object store without backups.
 pub fn explain(world: &World, location: &Location, error: RestoreError) -> RestoreError {

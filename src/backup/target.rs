@@ -16,8 +16,9 @@ pub enum Target {
     Named(String),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RecoverySource {
+    #[default]
     Backup,
     Archive,
 }

@@ -11,16 +11,19 @@ use futures::{Stream, stream};
 use tokio::time::sleep_until;
 
 use super::backup_state::{AutoBackups, BackupMemory};
-use super::catalogue::with_time;
+use super::catalogue::stamp;
 use super::duties::QUORUM_TIMEOUT;
 use super::embedded;
 use super::failure::Failure;
-use super::identity::{self, Owner};
-use super::prefix::{self, Heartbeat};
+use super::identity;
+use super::lineage::record::{Place, Status};
+use super::lineage::recorder::View;
+use super::prefix::Choice;
 use super::publish::{Capabilities, publish, sweep};
+use super::recovery::full_backup::{self, FullBackup};
 use rqlite_base::world::UnixTime;
 use rqlite_db::backup::Format;
-use rqlite_objects::{Bucket, Error, Labels, ObjectInfo};
+use rqlite_objects::{Bucket, Error, Labels, ObjectInfo, remove_unless_locked};
 use rqlite_store::backup::{Backup, DatabaseState, Options, SealedBackup};
 
 /// Label of a copy: the version of the object that was copied.
@@ -45,85 +48,45 @@ pub(crate) struct Upload<'a> {
     backups: &'a AutoBackups,
     bucket: &'a dyn Bucket,
     memory: &'a mut BackupMemory,
-    /// Names the cluster and its backup prefix.
-    pub heartbeat: Heartbeat,
+    /// The name of the backup, without a time.
+    pub prefix: String,
     /// Whether this attempt could read the old backup's metadata.
     pub has_read: bool,
     /// Current time since 1970.
     now: UnixTime,
 }
 
-/// The state of the cluster, and the newest backup in the object store.
-struct Comparison {
-    state: DatabaseState,
-    /// Whether the cluster's database was loaded from a file.
-    is_loaded: bool,
-    name: String,
-    /// `None` if there is no backup.
-    owner: Option<Owner>,
-    /// The object that is going to be replaced, if there is one.
-    found: Option<ObjectInfo>,
+/// Where a backup goes, and the newest backup that is there.
+struct Target {
+    place: Place,
+    newest: Option<(FullBackup, ObjectInfo)>,
+    /// Whether this node's own log has led to that backup.
+    is_own: bool,
 }
 
 impl<'a> Upload<'a> {
-    /// Finds out where the next backup of `cluster` goes.
-    pub(crate) async fn prepare(
-        backups: &'a AutoBackups,
-        bucket: &'a dyn Bucket,
-        memory: &'a mut BackupMemory,
-        cluster: String,
-    ) -> Result<Self, Failure> {
-        let world = backups.world.clone();
-        let name = backups.location.name();
-        let process = backups.store.members().identity().hello().run;
-        let name = memory.prefix.find(bucket, name, &cluster).await.map_err(Failure::Head)?.ok_or(Failure::Early)?;
-        backups.health().has_seen_owner = memory.prefix.has_seen_owner;
-        let now = world.clock.now();
-        Ok(Self {
-            backups,
-            bucket,
-            memory,
-            heartbeat: Heartbeat { world, name, cluster, process, timeline: backups.timeline() },
-            has_read: false,
-            now,
-        })
+    pub(crate) fn new(backups: &'a AutoBackups, bucket: &'a dyn Bucket, memory: &'a mut BackupMemory) -> Self {
+        let prefix = backups.location.name().into();
+        Self { backups, bucket, memory, prefix, has_read: false, now: backups.world.clock.now() }
     }
 
     /// Makes the backup, unless the newest one holds the same state. Returns `None` if nothing was ever written to the
     /// database.
     pub(crate) async fn run(&mut self) -> Result<Option<Current>, Failure> {
-        let compared = self.compare().await;
-        let store = &self.backups.store;
+        let Target { place, newest, is_own } = self.target().await?;
+        let AutoBackups { store, recorder, .. } = self.backups;
         let settings = &self.backups.job.settings;
-        // Only a single-node cluster has to watch for a twin. In a larger cluster, the other members would notice a
-        // copy of this node.
-        if store.members().is_alone().await == Ok(true) {
-            let interval = prefix::heartbeat_interval(settings.interval);
-            let capabilities = self.backups.capabilities();
-            match self.memory.prefix.wait_for_twin(self.bucket, &self.heartbeat, interval, capabilities).await {
-                // If the comparison has failed, report that failure instead of waiting silently.
-                Err(Failure::Early) if compared.is_err() => {}
-                waited => waited?,
-            }
-        }
-        let Some(Comparison { state, is_loaded, name, owner, found }) = compared? else { return Ok(None) };
-        let there = match &owner {
-            Some(Owner::Ours(_)) if found.is_none() => self.head(&name).await?,
-            _ => found.clone(),
-        };
+        let Some(state) = store.backups().state(QUORUM_TIMEOUT).await? else { return Ok(None) };
         let settings_labels = identity::settings_labels(&settings.location, settings.history.is_some());
-        let is_outdated = there.as_ref().is_some_and(|there| identity::is_outdated(&there.labels, &settings_labels));
-        let made_at = there.and_then(|there| identity::time(&there.labels)).filter(|_| settings.is_daily);
-        let is_usable = !self.memory.is_damaged && !is_outdated;
-        if owner == Some(Owner::Ours(state.clone())) && is_usable {
-            self.claim().await?;
-            return Ok(Some(Current { name, state, made_at, bytes: None }));
-        }
-        if let Some(Owner::Ours(there)) = owner.as_ref().filter(|_| is_usable)
-            && self.backups.is_recent(there, made_at, &state)
+        if let Some((backup, ObjectInfo { labels, .. })) = &newest
+            && let Some(there) = backup.state()
+            && is_own
+            && !self.memory.is_damaged
+            && !identity::is_outdated(labels, &settings_labels)
+            && (there == state || self.backups.is_recent(&there, identity::time(labels), &state))
         {
-            self.claim().await?;
-            return Ok(Some(Current { name, state: there.clone(), made_at, bytes: None }));
+            let made_at = if settings.is_daily { identity::time(labels) } else { None };
+            return Ok(Some(Current { name: backup.name.clone(), state: there, made_at, bytes: None }));
         }
 
         let format = if settings.vacuum { Format::Vacuumed } else { Format::Binary };
@@ -131,134 +94,146 @@ impl<'a> Upload<'a> {
         if let Some(rested_at) = self.memory.rested_at.take().filter(|_| !self.backups.rounds.is_open()) {
             sleep_until(rested_at).await;
         }
-        let Some(sealed) = store.backups().sealed_backup(options).await? else { return Ok(None) };
-        if let (Some(found), Some(owner)) = (&found, &owner) {
-            self.prepare_replacement(found, owner, &state, is_loaded).await?;
+        let Some(SealedBackup { state, seal, backup }) = store.backups().sealed_backup(options).await? else {
+            return Ok(None);
+        };
+        let (stamp, replaced) = if settings.timestamp { (stamp(self.now), None) } else { (String::new(), newest) };
+        if let Some((old, found)) = &replaced
+            && !is_own
+        {
+            self.save(old, found, &state).await?;
         }
-        self.claim().await?;
-        let replaced = found.as_ref().map_or(0, |found| identity::number(&found.labels));
-        // An account that may not list objects doesn't know the numbers of other backups. The log index is therefore a
-        // lower bound: within one cluster, it exceeds the earlier numbers.
-        let number = self.memory.catalogue.next_number().max(replaced + 1).max(sealed.state.changed.index);
-        let mut labels = identity::labels(&settings.location, &sealed.state, &sealed.seal, number, self.now);
+        let view =
+            recorder.update(&|record, leader| record.announce_backup(leader, &place, state.changed, &stamp)).await?;
+        // An account that may not read doesn't know the numbers of other backups. The log index is therefore a lower
+        // bound: within one cluster, it exceeds the earlier numbers.
+        let number = state.changed.index.max(view.record.number + 1);
+        let mut labels = identity::labels(&settings.location, &state, &seal, number, self.now);
         labels.extend(settings_labels);
-        let name = &self.heartbeat.name;
-        let name = if settings.timestamp { with_time(name, self.now) } else { name.clone() };
-        let SealedBackup { state, seal, backup } = sealed;
+        labels.extend(
+            view.leader.history.at(state.changed).last.map(|last| (identity::WRITTEN.into(), last.to_string())),
+        );
+        let name = full_backup::stamped(&self.prefix, &stamp);
         // Only the leader uploads, so unfinished uploads of other nodes are abandoned.
-        sweep(self.bucket, &self.heartbeat.name, self.now).await;
+        sweep(self.bucket, &self.prefix, self.now).await;
         let capabilities = self.backups.capabilities();
         let content = content(backup, labels.clone());
-        let bytes = publish(self.bucket, &name, labels.clone(), found, capabilities, seal.size, content).await?;
+        let replaced = replaced.map(|(_, found)| found);
+        let bytes = publish(self.bucket, &name, labels.clone(), replaced, capabilities, seal.size, content).await?;
+        // A recovery also finds a backup that isn't confirmed, and the recorder reports its failure.
+        drop(
+            recorder
+                .update(&|record, leader| record.confirm_backup(leader, &place, state.changed, &stamp, number))
+                .await,
+        );
         if settings.timestamp {
             self.memory.catalogue.add(name.clone(), &labels);
+        } else if place == Place::Backups && !is_own {
+            self.remove_side_backup(&view).await;
         }
         Ok(Some(Current { name, state, made_at: Some(self.now), bytes: Some(bytes) }))
     }
 
-    async fn head(&self, name: &str) -> Result<Option<ObjectInfo>, Failure> {
-        prefix::head_if_allowed(self.bucket, name).await.map_err(Failure::Head)
-    }
-
-    /// Writes this leader's first heartbeat, unless it has done so already.
-    async fn claim(&mut self) -> Result<(), Failure> {
-        self.memory.prefix.claim(self.bucket, &self.heartbeat, self.backups.capabilities()).await?;
-        self.backups.health().heartbeat = Some(self.heartbeat.clone());
-        Ok(())
-    }
-
-    /// Returns the state of the database, and the newest backup if there is one. Returns `None` if nothing was ever
-    /// written to the database, so there is nothing to back up.
-    async fn compare(&mut self) -> Result<Option<Comparison>, Failure> {
+    async fn target(&mut self) -> Result<Target, Failure> {
         let backups = self.backups;
-        let name = &self.heartbeat.name;
-        let memory = &mut *self.memory;
-        let location = &backups.location;
-        let is_timed = backups.job.settings.timestamp;
-        let found = if is_timed {
-            memory.catalogue.refresh(self.bucket, name, self.now).await.map(|()| None)
-        } else {
-            embedded::head(self.bucket, name).await
-        };
-        let Capabilities { is_conditional, may_read } = backups.capabilities();
-        let found = match found {
-            // S3 also answers "forbidden" if there is no object and the account may not list objects. It is safe to
-            // assume that there is none: if there is an object after all, the conditional write fails.
-            Err(Error::Forbidden(_)) if is_conditional || !may_read => None,
-            found => found.map_err(Failure::Head)?,
-        };
-        self.has_read = found.is_some();
-        // Read the state after the backup's metadata. Otherwise another leader may have written and uploaded in
-        // between, and its backup would seem newer than this node's data.
-        let Some((state, origin)) = backups.store.backups().state(QUORUM_TIMEOUT).await? else { return Ok(None) };
-        let (name, owner) = if is_timed {
-            let newest = memory.catalogue.newest_of(&state.cluster_id);
-            let there = newest.and_then(|name| memory.catalogue.state(name)).cloned();
-            (newest.unwrap_or_default().into(), there.map(Owner::Ours))
-        } else {
-            let owner = |found: &ObjectInfo| identity::owner(location, &found.labels, &state.cluster_id, &origin);
-            (name.clone(), found.as_ref().map(owner))
-        };
-        // This node never replaces a backup that was once newer than its data. Even if its index has caught up since,
-        // its log has diverged from the backup's log.
-        if let Some(Owner::Ours(there)) = &owner
-            && (is_ahead(there, &state) || memory.ahead.as_ref() == Some(there))
-        {
-            return Err(Failure::Ahead(there.clone(), location.to_string()));
+        // A timestamped backup replaces nothing, so only a listing shows what others have added.
+        if backups.job.settings.timestamp {
+            backups.recorder.look_again();
         }
-        Ok(Some(Comparison { state, is_loaded: !origin.is_empty(), name, owner, found }))
+        let choice = match backups.job.prefix.choice() {
+            Some(Choice::Hold) => Choice::Hold,
+            _ => backups.beat().await?,
+        };
+        // The log archive protects the writes meanwhile.
+        if choice == Choice::Wait && backups.archiver().is_some() && !backups.rounds.is_open() {
+            return Err(Failure::Early);
+        }
+        if choice == Choice::Hold
+            && let Some(target) = self.examine(Place::Backups).await?
+        {
+            return Ok(target);
+        }
+        self.examine(Place::SideBackups).await?.ok_or(Failure::Forked)
     }
 
-    /// Fails if the old backup must not be replaced. Otherwise copies it to another name, unless this cluster has made
-    /// it. The cluster that has made it may only be down temporarily, and may have no other backup.
-    async fn prepare_replacement(
-        &mut self,
-        found: &ObjectInfo,
-        owner: &Owner,
-        state: &DatabaseState,
-        is_loaded: bool,
-    ) -> Result<(), Failure> {
-        let location = &self.backups.location;
-        let cluster = || identity::state(&found.labels).map_or("before".into(), |state| state.cluster_id);
-        match owner {
-            Owner::Ours(_) => Ok(()),
-            Owner::Origin => match self.keep_copy(found, &cluster()).await {
-                // The account may only write the backup itself.
-                Err(Failure::Store(Error::Forbidden(why))) => {
-                    self.memory.forbidden_copies += 1;
-                    if self.memory.forbidden_copies < COPY_ROUNDS {
-                        return Err(Error::Forbidden(why).into());
-                    }
-                    tracing::warn!(
-                        "replacing the backup that this cluster was loaded from, without a copy of it: {why}"
-                    );
-                    Ok(())
+    /// Looks at the newest backup in `place`. Returns `None` if it has writes that this cluster lacks, and that nobody has
+    /// set aside.
+    async fn examine(&mut self, place: Place) -> Result<Option<Target>, Failure> {
+        let backups = self.backups;
+        let mut view = backups.recorder.refresh().await?;
+        self.prefix = backups.job.prefix.name(&place, &view.leader.cluster);
+        let Ok(own) = view.record.own_line(&view.leader, &place) else { return Ok(None) };
+        let mut stamps = vec![String::new()];
+        if backups.job.settings.timestamp {
+            stamps = own.map(|own| view.record.lines[own].backups.clone()).unwrap_or_default();
+            stamps.retain(|stamp| !stamp.is_empty());
+        }
+        let Capabilities { is_conditional, may_read } = backups.capabilities();
+        for name in stamps.iter().rev().map(|stamp| full_backup::stamped(&self.prefix, stamp)) {
+            let found = match embedded::head(self.bucket, &name).await {
+                // S3 also answers "forbidden" if there is no object and the account may not list objects. It is safe to
+                // assume that there is none: if there is an object after all, the conditional write fails.
+                Err(Error::Forbidden(_)) if is_conditional || !may_read => None,
+                found => found.map_err(Failure::Head)?,
+            };
+            let Some(found) = found else { continue };
+            self.has_read = true;
+            let backup = FullBackup::new(name, &found);
+            let is_own =
+                |view: &View| backup.maker() == view.leader.cluster && view.leader.writes.contains(&backup.writes());
+            if !is_own(&view) {
+                backups.recorder.look_again();
+                view = backups.recorder.refresh().await?;
+            }
+            let mut lines = view.record.lines.iter().filter(|line| line.place == place && line.status == Status::Open);
+            let is_needed = !view.leader.writes.contains(&backup.writes()) && lines.any(|line| backup.belongs_to(line));
+            return Ok((!is_needed).then(|| Target {
+                place,
+                is_own: is_own(&view),
+                newest: Some((backup.clone(), found)),
+            }));
+        }
+        Ok(Some(Target { place, newest: None, is_own: false }))
+    }
+
+    /// Removes the backup that this cluster has made while it waited for the name. A failure only leaves it there.
+    async fn remove_side_backup(&self, View { record, leader }: &View) {
+        if let Ok(Some(_)) = record.own_line(leader, &Place::SideBackups) {
+            let name = self.backups.job.prefix.name(&Place::SideBackups, &leader.cluster);
+            if let Err(error) = remove_unless_locked(self.bucket, &name).await {
+                tracing::info!("{name} isn't needed any more, but can't be removed: {error}");
+            }
+        }
+    }
+
+    /// Copies a backup that somebody else has made to another name, before this cluster replaces it with its `state`.
+    async fn save(&mut self, old: &FullBackup, found: &ObjectInfo, state: &DatabaseState) -> Result<(), Failure> {
+        let owner = match old.state() {
+            Some(old) if old.cluster_id == state.cluster_id => format!("{}.{}", old.cluster_id, old.changed.index),
+            Some(old) => old.cluster_id,
+            None if found.labels.contains_key(self.backups.location.index_label()) => "rqlite".into(),
+            None => "before".into(),
+        };
+        let is_contained = self.backups.recorder.view().is_some_and(|view| view.leader.writes.contains(&old.writes()));
+        match self.keep_copy(found, &owner).await {
+            // An earlier cluster has used that name, for example before the operator went back to rqlite.
+            Err(Failure::Refused(_)) => self.keep_copy(found, &format!("{owner}.{}", state.cluster_id)).await,
+            // The account may only write the backup itself.
+            Err(Failure::Store(Error::Forbidden(why))) if is_contained && old.state().is_some() => {
+                self.memory.forbidden_copies += 1;
+                if self.memory.forbidden_copies < COPY_ROUNDS {
+                    return Err(Error::Forbidden(why).into());
                 }
-                copied => copied,
-            },
-            _ if self.backups.job.is_restore_source && !is_loaded => Err(Failure::Refused(format!(
-                "this node was to start from the backup in {location}, but did not: that backup is not replaced; load it, \
-                 or choose another name"
-            ))),
-            Owner::Rqlite => match self.keep_copy(found, "rqlite").await {
-                // A copy named `NAME.rqlite` exists already: an earlier cluster has made it, and the operator has gone
-                // back to rqlite since.
-                Err(Failure::Refused(_)) if is_loaded => {
-                    self.keep_copy(found, &format!("rqlite.{}", state.cluster_id)).await
-                }
-                copied => copied,
-            },
-            Owner::Foreign if self.backups.job.settings.adopt => self.keep_copy(found, &cluster()).await,
-            Owner::Foreign => Err(Failure::Refused(format!(
-                "{location} is not a backup of this cluster: choose another name, or set \"adopt\": true to have it \
-                 copied and replaced"
-            ))),
+                tracing::warn!("replacing the backup that this cluster was loaded from, without a copy of it: {why}");
+                Ok(())
+            }
+            copied => copied,
         }
     }
 
     /// Copies the old backup to a name of its own before it is replaced. Only the newest copy of each cluster is kept.
     async fn keep_copy(&self, found: &ObjectInfo, owner: &str) -> Result<(), Failure> {
-        let name = &self.heartbeat.name;
+        let name = &self.prefix;
         let copy = format!("{name}.{owner}");
         let mut labels = found.labels.clone();
         labels.insert(COPY_OF.into(), found.version.trim_matches('"').into());

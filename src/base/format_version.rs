@@ -9,7 +9,7 @@ pub const LATEST: u32 = RELEASES.len() as u32;
 pub const FIRST: u32 = 1;
 
 /// The first release that knows each format version, from [`FIRST`] on.
-const RELEASES: [&str; 8] = ["0.1.0", "0.2.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.3.0", "0.4.0"];
+const RELEASES: [&str; 9] = ["0.1.0", "0.2.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.3.0", "0.4.0", "0.5.0"];
 
 /// Returns the format version for the value in a message or file. The value 0 means that none was written, and becomes
 /// [`FIRST`].

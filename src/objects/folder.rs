@@ -401,7 +401,7 @@ fn list_some(
         names.sort_by(|one, other| other.bytes().chain([b'/']).cmp(one.bytes().chain([b'/'])));
         // `0` sorts right after the slash, so `NAME0` comes after everything in the directory `NAME`. Entries that are
         // completely before `after` are skipped.
-        let names = names.into_iter().map(|inside| format!("{name}/{inside}"));
+        let names = names.into_iter().map(|inside| if name.is_empty() { inside } else { format!("{name}/{inside}") });
         pending.extend(names.filter(|name| format!("{name}0").as_str() > after));
     }
     listed.retain(|object| object.name.as_str() > after);

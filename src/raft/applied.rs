@@ -4,6 +4,7 @@ use prost::Message;
 
 use super::attestation::Digest;
 use super::convert;
+use super::runs::Runs;
 use super::types::{LogId, StoredMembership, proto};
 use rqlite_base::format_version;
 use rqlite_peer::identity::ClusterInfo;
@@ -64,6 +65,12 @@ pub struct Applied {
     pub statement_bytes: u64,
     /// Digest of everything that was computed up to here ([`super::attestation`]); `None` before format version 3.
     pub digest: Option<Digest>,
+    /// The writes of clients. This field and the next two are empty before format version 9.
+    pub runs: Runs,
+    /// What `loaded_sha256` was after the first change of the database.
+    pub began_with: String,
+    /// The location in an object store that is known to have had backups of this cluster.
+    pub backup_location: String,
 }
 
 impl Applied {
@@ -113,6 +120,9 @@ impl From<&Applied> for proto::Applied {
             release: format_version::release(applied.format_version).into(),
             statement_bytes: applied.statement_bytes,
             digest: applied.digest.map_or_else(Default::default, |digest| digest.to_vec().into()),
+            runs: applied.runs.to_vec(),
+            began_with: applied.began_with.clone(),
+            backup_location: applied.backup_location.clone(),
         }
     }
 }
@@ -148,6 +158,9 @@ impl TryFrom<proto::Applied> for Applied {
             format_version: format_version::named(message.format_version),
             statement_bytes: message.statement_bytes,
             digest: message.digest.as_ref().try_into().ok(),
+            runs: message.runs.into(),
+            began_with: message.began_with,
+            backup_location: message.backup_location,
         })
     }
 }
@@ -186,6 +199,9 @@ mod tests {
             format_version: 2,
             statement_bytes: 14,
             digest: Some([15; 32]),
+            runs: Runs::before(Some(log_id(1, 2))),
+            began_with: "first".into(),
+            backup_location: "location".into(),
         };
         assert_eq!(Applied::decode(&applied.encode()).unwrap(), applied);
     }

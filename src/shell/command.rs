@@ -4,7 +4,9 @@ use futures::future::{LocalBoxFuture, ready};
 
 use super::error::Error;
 use super::session::Session;
-use super::{backup, cluster, compare, export, import, log, named_points, restore, set, sql, sysdump, time_travel};
+use super::{
+    backup, cluster, compare, export, import, log, named_points, promote, restore, set, sql, sysdump, time_travel,
+};
 use rqlite_base::sql::Splitter;
 
 /// A dot command.
@@ -78,6 +80,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     command!(".output", "FILE", "Send output to FILE, or stdout if FILE is omitted", set::output),
     command!(".point", "[NAME|--remove NAME]", "Name the present state as a recovery point that stays, list such names, or remove one", async named_points::point),
     command!(".print", "[TEXT]", "Print TEXT", set::print),
+    command!(".promote", "", "Make this cluster the one that recoveries take, and set other clusters in its store aside", async promote::promote),
     command!(".quit", "", "Exit this program", exit),
     command!(".read", "FILE", "Read and execute SQL statements from FILE", @Action::Read),
     command!(".ready", "", "Show ready status for connected node", async cluster::ready),

@@ -42,6 +42,7 @@ mod names;
 mod node_error;
 mod pending;
 mod progress;
+mod promote;
 mod query_string;
 mod recovery_point;
 mod render;

@@ -27,7 +27,7 @@ mod upkeep;
 pub use leadership::{gate, leader, role, timing};
 pub use lifecycle::{status, takeover};
 pub use membership::{members, reap, recovery, retire, settings, sqlite_upgrade};
-pub use past::{archive, changes, origin, points, replay, time_travel, timeline, writes};
+pub use past::{archive, changes, ids, origin, points, replay, time_travel, timeline, writes};
 pub use statements::{
     consistency, execute, freshness, memory, precheck, query, request, stream, transaction, write_lock,
 };

@@ -3,6 +3,7 @@
 
 pub mod archive;
 pub mod changes;
+pub mod ids;
 pub mod origin;
 pub mod points;
 pub mod replay;

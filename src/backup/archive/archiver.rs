@@ -22,6 +22,7 @@ use super::ranges::Range;
 use super::timelines;
 use crate::duties::{Duty, QUORUM_TIMEOUT};
 use crate::failure::Failure;
+use crate::lineage::record::Place;
 use crate::manifest::keeper::OwnTimeline;
 use crate::publisher::{Job, Publisher};
 use crate::requests::Requests;
@@ -29,6 +30,7 @@ use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{Event, UnixTime};
 use rqlite_store::archive::ArchiveProgress;
 pub use rqlite_store::archive::has_begun;
+use rqlite_store::ids::TimelineId;
 use rqlite_store::points::{DatedEntry, TimelineEntry};
 
 /// Bytes of entries in a segment, before compression. A segment ends with the entry that reaches this size.
@@ -182,6 +184,13 @@ pub(crate) struct Work {
     command_bytes: u64,
 }
 
+/// Returns the place of a timeline in the record.
+pub(super) fn place_of(timeline: &str) -> Result<Place, Failure> {
+    let id = TimelineId::parse(timeline)
+        .ok_or_else(|| Failure::Refused(format!("{timeline} isn't the name of a timeline")))?;
+    Ok(Place::Timeline(id))
+}
+
 /// Returns the end of a pause that is `times` as long as the time since `began`.
 pub(crate) fn backoff_until(began: Instant, times: u32) -> Instant {
     Instant::now() + began.elapsed() * times
@@ -210,17 +219,10 @@ impl Archiver {
             first_base: None,
             pages: PagesMemory::default(),
         };
-        let comparing = async {
-            loop {
-                self.keeper.twin_found.notified().await;
-                self.store_changed.notify_one();
-            }
-        };
         tokio::join!(
             self.run(every, self.check_interval(), memory),
             self.keep_running(|| self.scan_periodically().boxed()),
-            self.keep_running(|| self.watch_gaps().boxed()),
-            comparing
+            self.keep_running(|| self.watch_gaps().boxed())
         );
     }
 
@@ -341,7 +343,7 @@ impl Archiver {
             }
         };
         self.keeper.note_timeline(OwnTimeline { name: at.timeline.clone(), from: at.next, ..OwnTimeline::default() });
-        if self.keeper.is_due(at.next <= progress.changed) {
+        if self.keeper.is_due() {
             // Archiving the writes matters more than the manifest, so the round continues if this fails.
             self.keeper.try_update().await;
         }

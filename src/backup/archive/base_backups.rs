@@ -14,13 +14,12 @@ use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout_at};
 
 use super::archiver::{
-    ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, LastPages, PagesMemory, TimelineCursor, backoff_until,
+    ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, LastPages, PagesMemory, TimelineCursor, backoff_until, place_of,
 };
 use super::pages::{PagedBase, Predecessor, ReadPage, Request, Source, Upload};
 use super::timelines::{self, Indexed, Timeline};
 use crate::duties::QUORUM_TIMEOUT;
 use crate::failure::Failure;
-use crate::identity::Origin;
 use crate::manifest::keeper::{Known, OwnBase, OwnTimeline};
 use crate::publish::sweep;
 use rqlite_base::world::Event;
@@ -29,7 +28,7 @@ use rqlite_objects::{Bucket, Labels, Location};
 use rqlite_store::Error;
 use rqlite_store::archive::{ArchiveProgress, BaseBackup, BaseContent, BasePages};
 use rqlite_store::backup::Backup;
-use rqlite_store::points::{DatedEntry, TimelineEntry};
+use rqlite_store::points::{DatedEntry, EntryId, TimelineEntry};
 use rqlite_store::timeline::TimelineState;
 
 /// Label that identifies the upload of a base backup.
@@ -114,7 +113,7 @@ impl Archiver {
         Ok(())
     }
 
-    /// Records in the manifest that the `timeline` begins with `base`, whose name is `object`.
+    /// Records that the `timeline` begins with `base`, whose name is `object`.
     async fn record_first(&self, timeline: &str, object: &str, base: &BaseBackup) -> Result<(), Failure> {
         let mut shares = BTreeSet::new();
         if timelines::is_paged(object) {
@@ -122,6 +121,8 @@ impl Archiver {
             let others = root.objects().filter(|other| *other.directory != *timelines::directory_of(object));
             shares.extend(others.map(|other| timelines::split_directory(&other.directory).1.to_string()));
         }
+        let (place, last) = (place_of(timeline)?, EntryId { term: base.term, index: base.index });
+        self.recorder.update(&|record, leader| record.confirm(leader, &place, last)).await?;
         let name = timeline.into();
         let previous = base.previous.clone();
         self.keeper.note_timeline(OwnTimeline {
@@ -138,7 +139,7 @@ impl Archiver {
     async fn inherited(&self, base: &BaseBackup) -> Result<Option<String>, Failure> {
         let Known { manifest, own, .. } = self.keeper.read().await?;
         let fork = base.previous.known();
-        let fork = fork.or_else(|| Origin::parse(base.origin()).end.filter(|_| own.is_none()));
+        let fork = fork.or_else(|| base.origin().end.filter(|_| own.is_none()));
         let line = match &fork {
             Some(fork) => manifest.lines.iter().find(|line| line.timeline == fork.timeline),
             // A cluster that has begun empty has nothing in common with the others.
@@ -182,6 +183,7 @@ impl Archiver {
         base.previous = previous;
         let name = self.name_after(base.index).await.unwrap_or_else(|| format!("{:016x}", self.store.random()));
         let directory = timelines::directory(&self.location, &progress.cluster_id, &name);
+        self.recorder.announce(&place_of(&name)?, base.index).await?;
         let uploaded =
             self.upload_base(bucket, &directory, &base, backup, Purpose::First(&progress), &mut memory.pages).await;
         let object = uploaded.inspect_err(|_| memory.first_base_after = backoff_until(began, FIRST_BACKOFF_FACTOR))?;
@@ -215,6 +217,7 @@ impl Archiver {
                 && self.name_after(*index).await.as_ref() == Some(&timeline.name)
                 && let base = timelines::describe(bucket, &object.name).await.ok()?
                 && base.fits(progress)
+                && self.may_continue(&timeline.name).await.ok()?
                 // If the timeline has segments, a copy of this cluster has continued it, so it can't be used.
                 && timeline.newest_segments(bucket).await.ok()?.is_empty()
             {

@@ -82,7 +82,7 @@ impl Archiver {
     pub(super) async fn watch_gaps(&self) {
         let every = self.job.settings.every;
         let interval = (every * CHECK_UPLOADS).min(CHECK_INTERVAL_MAX).max(self.check_interval());
-        let mut pace = Pace::new(&self.store, interval, Duration::MAX);
+        let mut pace = Pace::new(&self.store, interval);
         let mut watch = GapWatch::default();
         loop {
             drop(timeout(interval, self.job.checks.wanted()).await);

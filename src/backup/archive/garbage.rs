@@ -45,7 +45,7 @@ const GRACE: Duration = Duration::from_secs(24 * 3600);
 /// If the object store refuses the writes of this many passes in a row, the failure isn't considered temporary.
 const STUCK_PASSES: u32 = 5;
 
-/// A rival that is running renews its claim much more often than this.
+/// A cluster that runs beside the current one says so much more often than this.
 const RIVAL_SILENCE: Duration = Duration::from_secs(3600);
 
 /// What a pass works with.
@@ -251,7 +251,7 @@ impl Collector {
         let mut lines = Vec::new();
         let removed = std::mem::take(&mut self.removed);
         for (at, line) in all.iter().enumerate() {
-            let is_over = matches!(line.standing, Standing::Former | Standing::Answered) && !line.may_be_successor;
+            let is_over = matches!(line.standing, Standing::Former | Standing::Beside);
             let is_tended = at == scope.own || scope.tends_others && line.is_managed && is_over;
             if !is_tended && line.shares.is_empty() && !all.iter().any(|other| other.shares.contains(&line.path())) {
                 continue;
@@ -601,7 +601,10 @@ impl Surveyed {
             assert!(scope.tends_others, "a cluster that isn't responsible for other timelines would collect one");
             assert!(self.line.is_managed, "a timeline that retention doesn't manage would be collected");
             assert!(self.line.standing != Standing::Current, "another cluster's current timeline would be collected");
-            assert!(!self.line.may_be_successor, "a timeline that may have later writes would be collected");
+            assert!(
+                self.line.standing != Standing::Claiming,
+                "a timeline that may have later writes would be collected"
+            );
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use tokio::time::sleep;
 
-use super::archiver::{ArchiveMemory, Archiver, TimelineCursor};
+use super::archiver::{ArchiveMemory, Archiver, TimelineCursor, place_of};
 use super::timelines::{self, Indexed, SegmentReader, Timeline};
 use crate::failure::Failure;
 use crate::fetch;
@@ -107,6 +107,12 @@ impl Archiver {
         }
     }
 
+    /// Whether no node with another log has announced an upload to `timeline`.
+    pub(super) async fn may_continue(&self, timeline: &str) -> Result<bool, Failure> {
+        let view = self.recorder.refresh().await?;
+        Ok(view.record.own_line(&view.leader, &place_of(timeline)?).is_ok())
+    }
+
     /// Returns where this node continues the timeline, or `None` if its log doesn't match.
     async fn resume(
         &self,
@@ -115,6 +121,9 @@ impl Archiver {
         progress: &ArchiveProgress,
     ) -> Result<Option<TimelineCursor>, Failure> {
         let Some(Indexed { object: newest, .. }) = found.bases.last() else { return Ok(None) };
+        if !self.may_continue(&found.name).await? {
+            return Ok(None);
+        }
         let base = timelines::describe(bucket, &newest.name).await?;
         let mut at = self.position_after(found.name.clone(), newest.name.clone(), &base);
         let mut segments = found.newest_segments(bucket).await?;

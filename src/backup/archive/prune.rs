@@ -17,17 +17,16 @@ use super::restore::OnProgress;
 use super::scan::find_copy;
 use super::timelines::{self, Indexed, Timeline, list_kind};
 use crate::config;
+use crate::document::{self, ATTEMPTS_MAX};
 use crate::error::RestoreError;
 use crate::fetch::Error;
-use crate::manifest::derive::derive;
+use crate::lineage::evidence::Evidence;
+use crate::lineage::rule::{Verdict, decide};
 use crate::manifest::{self, Line, Manifest, Standing};
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{UnixTime, World};
 use rqlite_objects::{self as objects, Bucket, Condition, Http, Location, remove_unless_locked};
-
-/// Maximum number of attempts to update the manifest. An attempt fails if a leader has written it meanwhile.
-const ATTEMPTS_MAX: usize = 5;
 
 /// Removes the old timelines beside the backups that `settings` name. If `is_dry_run` is set, only reports what it
 /// would remove.
@@ -46,10 +45,7 @@ pub fn prune<'a>(
         let http = Http::new(world)?;
         let bucket: Arc<dyn Bucket> = location.open(&http)?.into();
         let archive = timelines::root(location);
-        let manifest = match manifest::read(&*bucket, location.name()).await? {
-            Some(stored) => stored.manifest,
-            None => derive(&*bucket, &settings.for_recovery()).await?,
-        };
+        let manifest = settled(Evidence::gather(&*bucket, &settings.for_recovery()).await?);
         let no_shares = BTreeSet::new();
         let line_of =
             |timeline: &Timeline| manifest.lines.iter().find(|line| line.directory(&archive) == timeline.directory);
@@ -67,7 +63,9 @@ pub fn prune<'a>(
         let store_now =
             owner.iter().map(|object| object.written).chain(dated.iter().map(|(_, written)| *written)).max();
         let now = world.clock.now().min(store_now.unwrap_or_default());
-        let lineage = dated.iter().filter(|(timeline, _)| line_of(timeline).is_none_or(|line| line.was_current));
+        let lineage = dated.iter().filter(|(timeline, _)| {
+            line_of(timeline).is_none_or(|line| matches!(line.standing, Standing::Current | Standing::Former))
+        });
         let chosen = chosen(tiers, now, lineage.flat_map(|(timeline, _)| timeline.kept.iter().chain(&timeline.bases)));
         let plain = location.unencrypted().open(&http)?;
         let names = NamedBases::new(&Names::open(&http, location)?.list().await?, &archive);
@@ -147,13 +145,37 @@ pub fn prune<'a>(
     })
 }
 
+/// Returns the manifest with the standings that the rule gives now. If a recovery would fail, all open lines stay.
+fn settled(Evidence { record, mut manifest, .. }: Evidence) -> Manifest {
+    manifest.complete(&record);
+    if let Verdict::Take(taken) = decide(record.open()) {
+        let timelines = record.open().filter(|line| line.cluster == taken.cluster && line.timeline().is_some());
+        let line =
+            if taken.timeline().is_some() { taken } else { timelines.max_by_key(|line| line.reached).unwrap_or(taken) };
+        let at =
+            manifest.lines.iter().position(|listed| Some(listed) == manifest.line_for(line)).expect("it is complete");
+        // A cluster with the same writes may be running too.
+        let running = manifest.current().map(Line::path);
+        manifest.settle(at, &taken.uploaded(), &record, 0);
+        manifest
+            .lines
+            .iter_mut()
+            .filter(|line| Some(line.path()) == running)
+            .for_each(|line| line.standing = Standing::Current);
+    } else {
+        let is_open = |listed: &&mut Line| record.open().any(|line| *line.cluster == listed.cluster);
+        manifest.lines.iter_mut().filter(is_open).for_each(|line| line.standing = Standing::Claiming);
+    }
+    manifest
+}
+
 /// Returns why a timeline must stay, or `None` if it may be removed. `written` is when its last object was written, and
 /// `line` is its record in the manifest.
 fn reason_to_stay(line: Option<&Line>, written: UnixTime, keep: Duration, now: UnixTime) -> Option<String> {
     let ended = written.max(UnixTime::from_millis(line.map_or(0, |line| line.ended_ms)));
     match line {
         Some(line) if line.standing == Standing::Current => Some("it is the current timeline".into()),
-        Some(line) if line.is_claiming() || line.may_be_successor => {
+        Some(line) if line.standing == Standing::Claiming => {
             Some("it may have later writes than the current timeline".into())
         }
         _ => (ended + keep > now).then(|| format!("it was in use until {}", rfc3339(Some(ended)))),
@@ -218,11 +240,12 @@ async fn record(
         });
     };
     for _ in 0..ATTEMPTS_MAX {
-        let Some(manifest::Stored { mut manifest, version }) = manifest::read(bucket, location.name()).await? else {
+        let Some(document::Stored { content: mut manifest, version }) = document::read(bucket, location.name()).await?
+        else {
             return Ok(());
         };
         edit(&mut manifest);
-        match manifest::write(bucket, location, &manifest, Condition::Matches(version)).await {
+        match document::write(bucket, location.name(), &manifest, Condition::Matches(version)).await {
             Err(objects::Error::Changed) => {}
             written => return Ok(written.map(drop)?),
         }

@@ -123,6 +123,10 @@ impl Archiver {
         named: &[NamedPoint],
         keep: Duration,
     ) -> Result<(), Failure> {
+        // A cluster that has died during an upload may have left writes that the record doesn't show.
+        if self.keeper.known().is_none_or(|known| known.manifest.lines.len() > 1) {
+            self.recorder.look_again();
+        }
         let Known { manifest, own: Some(own), is_stored } = self.keeper.read().await? else { return Ok(()) };
         let scope = Scope {
             bucket,
@@ -130,9 +134,7 @@ impl Archiver {
             archive: &timelines::root(&self.location),
             manifest: &manifest,
             own,
-            // Being current isn't enough to remove other lines: a test copy is current for a moment too, and may have a
-            // shorter `keep`. But a test copy never owns the prefix.
-            tends_others: is_stored && manifest.lines[own].standing == Standing::Current && self.keeper.owns_prefix(),
+            tends_others: is_stored && manifest.lines[own].standing == Standing::Current && self.keeper.tends_others(),
             names: &NamedBases::new(named, &timelines::root(&self.location)),
             keep,
             tiers: self.job.settings.tiers,
@@ -166,7 +168,7 @@ impl Archiver {
             let edit = |manifest: &mut Manifest| {
                 pass.record(manifest);
                 manifest.backups.retain(|cluster, _| !copies.contains(&cluster));
-                let is_over = |standing| matches!(standing, Standing::Former | Standing::Answered);
+                let is_over = |standing| matches!(standing, Standing::Former | Standing::Beside);
                 manifest.lines.retain(|line| {
                     let is_gone =
                         lines.iter().any(|gone| gone.cluster == line.cluster && gone.timeline == line.timeline);
@@ -182,7 +184,7 @@ impl Archiver {
 /// Returns the name and the size of the copy that was made of `cluster`'s last full backup when another cluster took
 /// over `name`. Returns `None` if there is no such copy, or if `cluster` has come back and replaced the copy with its
 /// own upload.
-pub(super) async fn find_copy(bucket: &dyn Bucket, name: &str, cluster: &str) -> Result<Option<(String, u64)>, Error> {
+pub(crate) async fn find_copy(bucket: &dyn Bucket, name: &str, cluster: &str) -> Result<Option<(String, u64)>, Error> {
     let copy = format!("{name}.{cluster}");
     Ok(bucket.head(&copy).await?.filter(|found| found.labels.contains_key(COPY_OF)).map(|found| (copy, found.size)))
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use flate2::write::GzEncoder;
 use futures::StreamExt;
 
-use super::archiver::{Archiver, SEGMENT_BYTES, TimelineCursor};
+use super::archiver::{Archiver, SEGMENT_BYTES, TimelineCursor, place_of};
 use super::timelines;
 use crate::duties::QUORUM_TIMEOUT;
 use crate::failure::Failure;
@@ -15,6 +15,7 @@ use crate::publish::PendingObject;
 use rqlite_base::world::{Lane, UnixTime};
 use rqlite_objects::{self as objects, Bucket, Labels};
 use rqlite_store::archive::Archived;
+use rqlite_store::points::EntryId;
 
 /// Bytes that are sent at once.
 const CHUNK_BYTES: usize = 256 << 10;
@@ -32,13 +33,16 @@ impl Archiver {
         upto: u64,
     ) -> Result<(), Failure> {
         let mut segments = 0;
+        let place = place_of(&at.timeline)?;
         while at.next <= upto {
+            self.recorder.announce(&place, upto).await?;
             let (last, latest) = self.upload_segment(bucket, at, upto).await?;
             at.segment = Some(at.next);
             at.number = at.number.wrapping_add(1);
             at.next = last.index + 1;
             at.time = last.time().unwrap_or(at.time);
             at.latest = at.latest.max(latest);
+            self.recorder.confirm(&place, EntryId { term: last.term, index: last.index }).await;
             segments += 1;
             if segments % SEGMENTS_PER_REPORT == 0 || at.next > upto {
                 self.store.archive().set_archived(None, at.next - 1).await?;

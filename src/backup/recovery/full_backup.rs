@@ -1,18 +1,31 @@
-//! Finds the newest full backup.
+//! Finds full backups, and tells whose they are.
+
+use futures::TryStreamExt;
+use sha2::{Digest, Sha256};
 
 use crate::catalogue::Catalogue;
 use crate::config::Restore;
 use crate::error::RestoreError;
+use crate::lineage::history::Writes;
+use crate::lineage::record::{Line, Place};
 use crate::manifest::{BackupRecord, Manifest};
 use crate::{embedded, identity};
-use rqlite_objects::{Bucket, Error, Labels, Location};
+use rqlite_objects::{Bucket, Error, Labels, Location, ObjectInfo, TIME_DIGITS, has_time, split};
 use rqlite_store::backup::DatabaseState;
+use rqlite_store::ids::{ClusterId, RunId};
+use rqlite_store::points::{EntryId, Mark};
+
+/// A backup that names no cluster counts as the only one of a cluster whose id begins like this.
+const FOREIGN: &str = "foreign";
+
+/// Number of timestamped backups after the last recorded one whose labels are read.
+const UNRECORDED_MAX: usize = 16;
 
 #[derive(Clone)]
 pub(crate) struct FullBackup {
     pub name: String,
     /// Size of the object.
-    size: u64,
+    pub size: u64,
     /// `None`: the account may not read the metadata, so the backup may or may not exist.
     pub labels: Option<Labels>,
 }
@@ -24,9 +37,8 @@ impl From<&BackupRecord> for FullBackup {
 }
 
 impl FullBackup {
-    pub(crate) fn record(&self) -> BackupRecord {
-        let labels = self.labels.clone().unwrap_or_default();
-        BackupRecord { name: self.name.clone(), size: self.size, labels, ..BackupRecord::default() }
+    pub(crate) fn new(name: String, found: &ObjectInfo) -> Self {
+        Self { name, size: found.size, labels: Some(found.labels.clone()) }
     }
 
     /// Takes the labels from the `manifest` if the object has lost its metadata. This is needed for uncompressed
@@ -36,22 +48,42 @@ impl FullBackup {
         record.filter(|_| self.labels.as_ref().is_some_and(Labels::is_empty)).map_or(self, Self::from)
     }
 
-    /// Whether somebody else has replaced the object: its labels name no cluster, although the `manifest` records a
-    /// backup with its name.
-    pub(crate) fn was_replaced(&self, manifest: &Manifest) -> bool {
-        self.labels.is_some()
-            && self.state().is_none()
-            && manifest.backups.values().any(|record| record.name == self.name)
+    /// Returns the cluster that has made the backup.
+    pub(crate) fn maker(&self) -> ClusterId {
+        self.state().and_then(|state| ClusterId::parse(&state.cluster_id)).unwrap_or_else(|| {
+            // Each kind of object store has its own name for the label with rqlite's index.
+            let index =
+                self.labels.iter().flatten().find(|(label, _)| label.ends_with("id")).map_or("", |(_, index)| index);
+            let digest = Sha256::digest(format!("{} {} {index}", split(&self.name).1, self.size));
+            ClusterId::parse(&format!("{FOREIGN}{digest:.12x}")).expect("these are letters and digits")
+        })
     }
 
-    /// Whether its sequence number shows that it was made before a backup with another name that the `manifest`
-    /// records.
-    pub(crate) fn precedes(&self, manifest: &Manifest) -> bool {
-        let number = self.labels.as_ref().map_or(0, identity::number);
-        let is_later = |record: &BackupRecord| {
-            record.name != self.name && !record.is_copy && identity::number(&record.labels) > number
-        };
-        number > 0 && manifest.backups.values().any(is_later)
+    /// Returns the last change that the backup has.
+    pub(crate) fn entry(&self) -> EntryId {
+        self.state().map_or(EntryId { term: 0, index: 1 }, |state| state.changed)
+    }
+
+    /// Returns what the backup itself says about its writes; see `Origin::marks`.
+    pub(crate) fn marks(&self) -> Vec<Mark> {
+        let end = Mark { run: RunId::from(&self.maker()), entry: self.entry() };
+        [end].into_iter().chain(self.labels.as_ref().and_then(identity::written)).collect()
+    }
+
+    pub(crate) fn writes(&self) -> Writes {
+        Writes::up_to(&self.marks())
+    }
+
+    /// Whether the history of `line` has led to this backup, as far as that is recorded.
+    pub(crate) fn belongs_to(&self, line: &Line) -> bool {
+        let is_explained = line.writer.is_empty() || line.history.at(self.entry()).contains(&self.writes());
+        self.labels.is_some() && self.maker() == line.cluster && is_explained
+    }
+
+    /// Returns the digits of the time in its name, if it has any that the settings' `name` lacks.
+    pub(crate) fn stamp(&self, name: &str) -> String {
+        let last = if self.name.starts_with(name) { "" } else { split(&self.name).1 };
+        last.get(..TIME_DIGITS).unwrap_or_default().into()
     }
 
     pub(crate) fn state(&self) -> Option<DatabaseState> {
@@ -67,6 +99,85 @@ impl FullBackup {
     }
 }
 
+/// Whether rqlite or another program has made the backups of `line`.
+pub(crate) fn is_foreign(line: &Line) -> bool {
+    line.cluster.starts_with(FOREIGN)
+}
+
+/// Returns `name` with the digits of a time in it, if `stamp` has any.
+pub(crate) fn stamped(name: &str, stamp: &str) -> String {
+    let (directory, last) = split(name);
+    let digits: String = stamp.chars().filter(char::is_ascii_digit).collect();
+    if digits.is_empty() { name.into() } else { format!("{directory}{digits}_{last}") }
+}
+
+/// Returns the name of a backup of `line`, if the settings say `name`.
+pub(crate) fn name_in(name: &str, line: &Line, stamp: &str) -> String {
+    let name = stamped(name, stamp);
+    if line.place == Place::SideBackups { format!("{name}.{}", line.cluster) } else { name }
+}
+
+/// Returns the backups that may have been made since the last recorded one, which has `stamp`. `was_used` says that one of
+/// our clusters has used the location.
+pub(crate) async fn since(
+    bucket: &dyn Bucket,
+    settings: &Restore,
+    stamp: Option<&str>,
+    was_used: bool,
+) -> Result<Vec<FullBackup>, Error> {
+    let name = settings.location.name();
+    let is_timed = settings.latest || settings.timestamp || stamp.is_some_and(|stamp| !stamp.is_empty());
+    let plain = if settings.latest || is_timed && stamp.is_some() { None } else { head(bucket, name).await? };
+    if !is_timed && (plain.is_some() || stamp.is_some()) {
+        return Ok(Vec::from_iter(plain));
+    }
+    let mut names = match timed_after(bucket, name, stamp.unwrap_or_default()).await {
+        // The account may not list objects.
+        Err(Error::Forbidden(_)) => Vec::new(),
+        names => names?,
+    };
+    let mut found = head_all(bucket, &names).await?;
+    // Without a record, only the labels of all backups show which is the newest of an earlier release.
+    if stamp.is_none() && (was_used || found.iter().any(|backup| backup.state().is_some())) && !found.is_empty() {
+        let mut catalogue = Catalogue::default();
+        catalogue.complete_readable(bucket, name).await?;
+        names = match catalogue.newest() {
+            Ok(newest) => newest.into_iter().map(String::from).collect(),
+            Err(_) => catalogue.clusters().iter().filter_map(|id| catalogue.newest_of(id)).map(String::from).collect(),
+        };
+        let last = found.pop().filter(|last| last.state().is_none());
+        found = head_all(bucket, &names).await?;
+        found.extend(last);
+    }
+    // Each backup of rqlite has the writes of the one before.
+    let last_foreign = found.iter().rfind(|backup| backup.state().is_none()).map(|backup| backup.name.clone());
+    found.retain(|backup| backup.state().is_some() || Some(&backup.name) == last_foreign.as_ref());
+    Ok(if found.is_empty() { Vec::from_iter(plain) } else { found })
+}
+
+/// Returns the last names of the backups of `name` whose time comes after `stamp`.
+async fn timed_after(bucket: &dyn Bucket, name: &str, stamp: &str) -> Result<Vec<String>, Error> {
+    let directory = split(name).0;
+    let mut names = if stamp.is_empty() {
+        bucket.names(directory).await?
+    } else {
+        // The colon sorts right after the digits.
+        let end = format!("{directory}:");
+        let listed = bucket.list_under(directory, &stamped(name, stamp)).map_ok(|object| object.name);
+        listed.try_take_while(|found| std::future::ready(Ok(*found < end))).try_collect().await?
+    };
+    names.retain(|found| has_time(name, found));
+    Ok(names.split_off(names.len().saturating_sub(UNRECORDED_MAX)))
+}
+
+async fn head_all(bucket: &dyn Bucket, names: &[String]) -> Result<Vec<FullBackup>, Error> {
+    let mut found = Vec::new();
+    for name in names {
+        found.extend(head(bucket, name).await?);
+    }
+    Ok(found)
+}
+
 /// Looks for the backup that the settings name, and for the newest one of those with a time in their names.
 pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore) -> Result<Option<FullBackup>, RestoreError> {
     let Restore { latest, timestamp, .. } = settings;
@@ -79,26 +190,6 @@ pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore) -> Result<Opti
     let timed = timed(bucket, settings).await;
     // There is no timestamped backup yet, but there may be a backup from before `timestamp` was set.
     if !latest && *timestamp && matches!(timed, Ok(None)) { named(bucket, settings).await } else { timed }
-}
-
-/// Returns the newest full backup of `cluster`: the one that was `found` by its name, or the one in the `manifest`. If
-/// the cluster has none, returns the one that was found.
-pub(crate) async fn newest_of(
-    bucket: &dyn Bucket,
-    manifest: &Manifest,
-    cluster: &str,
-    found: Option<FullBackup>,
-) -> Result<Option<FullBackup>, RestoreError> {
-    let changed =
-        |backup: &FullBackup| backup.state().filter(|state| state.cluster_id == cluster).map(|state| state.changed);
-    let is_better = |record: &&BackupRecord| {
-        found
-            .as_ref()
-            .is_none_or(|found| found.name != record.name && changed(found) < changed(&FullBackup::from(*record)))
-    };
-    let Some(record) = manifest.backups.get(cluster).filter(is_better) else { return Ok(found) };
-    let recorded = head(bucket, &record.name).await?.map(|recorded| recorded.with_recorded_labels(manifest));
-    Ok(recorded.filter(|recorded| recorded.labels.is_none() || changed(recorded).is_some()).or(found))
 }
 
 async fn named(
@@ -131,15 +222,12 @@ async fn timed(
         return Ok(Some(FullBackup { name, size: 0, labels: None }));
     }
     let Some(newest) = newest else { return Ok(None) };
-    head(bucket, newest).await
+    Ok(head(bucket, newest).await?)
 }
 
-async fn head(bucket: &dyn Bucket, name: &str) -> Result<Option<FullBackup>, RestoreError> {
+pub(crate) async fn head(bucket: &dyn Bucket, name: &str) -> Result<Option<FullBackup>, Error> {
     match embedded::head(bucket, name).await {
-        Ok(found) => {
-            Ok(found.map(|found| FullBackup { name: name.into(), size: found.size, labels: Some(found.labels) }))
-        }
         Err(Error::Forbidden(_)) => Ok(Some(FullBackup { name: name.into(), size: 0, labels: None })),
-        Err(error) => Err(error.into()),
+        found => Ok(found?.map(|found| FullBackup::new(name.into(), &found))),
     }
 }

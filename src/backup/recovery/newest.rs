@@ -1,77 +1,197 @@
-//! The end of a line: the end of its timeline, or its full backup if that is later.
+//! Turns the verdict of the [rule](crate::lineage) into the objects that a recovery reads, or into its refusal.
 
-use super::full_backup::FullBackup;
+use super::full_backup::{self, FullBackup};
 use super::tail::TimelineEnd;
-use crate::fetch::Error;
+use crate::archive::timelines;
+use crate::config::Restore;
+use crate::error::RestoreError;
 use crate::identity::{self, Origin};
-use crate::manifest::{Line, Manifest};
+use crate::lineage::evidence::Evidence;
+use crate::lineage::history::Writes;
+use crate::lineage::record::{Line, Status};
+use crate::lineage::rule::{Verdict, decide};
 use crate::target::RecoverySource;
 use rqlite_objects::Bucket;
 use rqlite_store::points::TimelineEntry;
 
-/// The end of a line.
+/// The newest state, and the two sources of the cluster that has it.
+#[derive(Default)]
 pub(crate) struct Newest {
-    /// The newest full backup. It may have been made by a predecessor of the line's cluster.
     pub backup: Option<FullBackup>,
-    pub(crate) tail: Option<TimelineEnd>,
-    /// Whether the full backup or the timeline has the newest state.
+    pub tail: Option<TimelineEnd>,
+    /// Which of the two a recovery takes.
     pub source: RecoverySource,
-    /// Whether both have the same state.
-    pub(crate) are_equal: bool,
+    /// Whether both have all writes.
+    pub are_equal: bool,
+    pub writes: Writes,
+    /// The origin of a cluster that begins with this state.
+    pub origin: Origin,
     /// See [`super::Recovered::warnings`].
     pub warnings: Vec<String>,
 }
 
 impl Newest {
-    /// Returns the end of `line`, with the full backup that the `manifest` names.
-    pub(crate) async fn recorded(
-        bucket: &dyn Bucket,
-        archive: &str,
-        manifest: &Manifest,
-        line: &Line,
-    ) -> Result<Self, Error> {
-        let backup = manifest.backups.get(&line.cluster).map(FullBackup::from);
-        Ok(Self::of(backup, TimelineEnd::of_line(bucket, archive, line).await?))
-    }
-
-    /// Compares a full backup with the end of a timeline.
-    pub(crate) fn of(backup: Option<FullBackup>, tail: Option<TimelineEnd>) -> Self {
-        let source = if tail.is_some() { RecoverySource::Archive } else { RecoverySource::Backup };
-        let mut newest = Self { backup, tail, source, are_equal: false, warnings: Vec::new() };
-        let (Some(backup), Some(tail)) = (&newest.backup, &newest.tail) else { return newest };
-        let Some(state) = backup.state().filter(|state| state.cluster_id == tail.cluster) else { return newest };
-        let has_all = match &tail.last {
-            Ok(last) => {
-                newest.are_equal = state.changed == last.id() || tail.state.as_ref() == Some(&state);
-                // As in Raft, the later term wins: indexes may go back in a recovery with `peers.json`.
-                newest.are_equal || state.changed > last.id()
+    /// Finds the state that a recovery with these `settings` takes. Fails unless that is known to be the newest one.
+    pub(crate) async fn find(bucket: &dyn Bucket, settings: &Restore) -> Result<Self, RestoreError> {
+        let is_chosen = !settings.cluster.is_empty();
+        let settings = &shared_settings(bucket, settings).await?;
+        let name = settings.location.name();
+        let mut evidence = Evidence::gather(bucket, settings).await?;
+        let mut warnings = evidence.doubts(settings)?;
+        if settings.copy {
+            if let Verdict::Incomplete(line) = evidence.verdict(settings) {
+                warnings.push(format!(
+                    "this copy of the store is incomplete: {}; copy it again",
+                    evidence.loss(name, line)
+                ));
             }
-            // The unreadable object begins before the last entry of the full backup, so it probably has no later
-            // writes.
-            Err(why) if tail.highest <= state.changed.index && why.affects_one_object() => {
-                if backup.labels.as_ref().and_then(identity::time).unwrap_or_default() < tail.written {
-                    newest.warnings.push(format!("a few writes after {} may be lost: {why}", backup.name));
-                }
-                true
+            for line in &mut evidence.record.lines {
+                line.reached = line.reached.min(line.found.as_ref().map(|found| found.last));
             }
-            Err(_) => false,
+        }
+        let record = &evidence.record;
+        let line = match evidence.verdict(settings) {
+            Verdict::Take(line) => line,
+            Verdict::Ask(lines) => return Err(RestoreError::Undecided(evidence.question(bucket, &lines).await)),
+            Verdict::Incomplete(line) => {
+                let advice =
+                    "If this is a copy of the store that was made while the cluster wrote, \"copy\": true accepts it";
+                return Err(RestoreError::damaged(format!("{}. {advice}", evidence.loss(name, line))));
+            }
+            Verdict::Empty if !is_chosen && record.lines.iter().any(|line| line.reached.is_some()) => {
+                let why = "the cluster that was promoted has uploaded nothing; choose an earlier state with \"at\"";
+                return Err(RestoreError::Ambiguous(why.into()));
+            }
+            Verdict::Empty => return Ok(Self { backup: evidence.hidden_backup, warnings, ..Self::default() }),
         };
-        if has_all {
-            newest.source = RecoverySource::Backup;
+        let mut newest = Self::of(&evidence, line, warnings);
+        if is_chosen {
+            if let Some(successor) = record.successor(line) {
+                return Err(RestoreError::Undecided(format!(
+                    "\"cluster\": \"{}\" is stale, because cluster {} has followed that one. Remove the setting to get the \
+                     newest state. The older one is\n  {}",
+                    line.cluster,
+                    successor.cluster,
+                    evidence.describe(bucket, line, &[successor.uploaded()], true).await
+                )));
+            }
+            newest.origin.chosen = Some(line.cluster.clone());
+            newest.origin.passed_over = record.beyond(&newest.writes).iter().map(|line| line.cluster.clone()).collect();
         }
-        newest
+        Ok(newest)
     }
 
-    /// Whether a line with this `origin` has begun with exactly this state.
-    pub(crate) fn is_origin(&self, origin: &str) -> bool {
-        let Origin { sha256, end } = Origin::parse(origin);
-        let has_backup = self.backup.as_ref().and_then(FullBackup::sha256) == Some(sha256);
-        match (end, &self.tail) {
-            (Some(TimelineEntry { timeline, index }), Some(tail)) => {
-                let is_backup_newer = self.source == RecoverySource::Backup && !self.are_equal;
-                timeline == tail.timeline.name && index >= tail.end() && (has_backup || !is_backup_newer)
+    /// Returns the state of `line`, which the rule has chosen.
+    fn of(evidence: &Evidence, line: &Line, mut warnings: Vec<String>) -> Self {
+        let writes = line.restorable().expect("the rule takes only a line that has objects");
+        let is_timeline = line.timeline().is_some();
+        // A successor that no client has written to may have only one of the two sources yet.
+        let others = evidence.record.lines.iter().filter(|other| {
+            let is_kin = other.cluster == line.cluster || other.uploaded().contains(&writes);
+            is_kin
+                && other.timeline().is_some() != is_timeline
+                && other.found.is_some()
+                && writes.contains(&other.uploaded())
+        });
+        let other = others.max_by_key(|other| (other.cluster == line.cluster, other.reached));
+        let are_equal = other.and_then(Line::restorable).is_some_and(|other| other.contains(&line.uploaded()));
+        let both = || [line].into_iter().chain(other);
+        let backup = both().find_map(|line| evidence.backup_of(line)).cloned();
+        let tail = both().find_map(|line| evidence.tail_of(line)).cloned();
+        // The unreadable segment begins before the last entry of the full backup, so it probably has no later writes.
+        if let (Some(backup), Some(TimelineEnd { last: Err(why), written, .. }), false) = (&backup, &tail, is_timeline)
+            && backup.labels.as_ref().and_then(identity::time).unwrap_or_default() < *written
+        {
+            warnings.push(format!("a few writes after {} may be lost: {why}", backup.name));
+        }
+        let origin = Origin {
+            sha256: backup.as_ref().and_then(FullBackup::sha256).unwrap_or_default(),
+            end: tail.as_ref().map(|tail| TimelineEntry { timeline: tail.timeline.name.clone(), index: tail.end() }),
+            marks: line.marks(),
+            ..Origin::default()
+        };
+        // A full backup needs no replay.
+        let is_readable = tail.as_ref().is_some_and(|tail| tail.last.is_ok());
+        let has_same = are_equal && is_readable && other.is_some_and(|other| other.cluster == line.cluster);
+        let source = if is_timeline && !has_same { RecoverySource::Archive } else { RecoverySource::Backup };
+        Self { backup, tail, source, are_equal, writes, origin, warnings }
+    }
+}
+
+impl Evidence {
+    /// Applies the rule to the lines among which the `settings` let a recovery choose.
+    pub(crate) fn verdict(&self, settings: &Restore) -> Verdict<'_> {
+        if settings.cluster.is_empty() {
+            return decide(self.record.open());
+        }
+        let is_set_aside = self.record.is_set_aside(&settings.cluster);
+        decide(self.record.lines_of(&settings.cluster).filter(|line| is_set_aside || line.status != Status::SetAside))
+    }
+
+    /// Returns warnings about what the account can't see. Fails if that is known to have later writes.
+    fn doubts(&self, settings: &Restore) -> Result<Vec<String>, RestoreError> {
+        let mut warnings = Vec::new();
+        if let Some(error) = &self.hidden_archive {
+            let why = format!("cannot look for a log archive in {}: {error}", timelines::root(&settings.location));
+            if settings.has_archive || self.has_archive {
+                return Err(RestoreError::Ambiguous(format!(
+                    "{why}. It has later writes than the full backup; to do without them, set \"at\": \"backup\""
+                )));
             }
-            _ => self.source == RecoverySource::Backup && has_backup,
+            let backups = self.record.lines.iter().filter_map(|line| self.backup_of(line)?.labels.as_ref());
+            if backups
+                .into_iter()
+                .any(|labels| identity::state(labels).is_some() && identity::has_archive(labels).is_none())
+            {
+                warnings.push(format!(
+                    "{why}; the full backup is of an earlier release, and doesn't say whether there is one"
+                ));
+            }
+        }
+        if let Some(why) = &self.unread
+            && self.has_archive
+        {
+            warnings.push(format!("{why}; without it, the newest state is inferred from the other objects"));
+        }
+        if let Some(FullBackup { name, .. }) = &self.hidden_backup
+            && self.record.open().any(|line| line.found.is_some())
+        {
+            let why = format!("the account may not read {name}, which may be newer than the rest of the store");
+            if !self.has_archive {
+                return Err(RestoreError::Ambiguous(why));
+            }
+            warnings.push(why);
+        }
+        Ok(warnings)
+    }
+
+    /// Says which objects of `line` are missing. `name` is that of the settings.
+    fn loss(&self, name: &str, line: &Line) -> String {
+        let Some(timeline) = line.timeline() else {
+            let newest = full_backup::name_in(name, line, line.backups.first().map_or("", |stamp| stamp));
+            return format!("the newest full backup, {newest}, is missing");
+        };
+        let directory = format!("{}{}/{timeline}/", timelines::root_of(name), line.cluster);
+        match self.tail_of(line) {
+            Some(tail) if tail.timeline.bases.is_empty() => timelines::no_base(&directory),
+            Some(tail) => timelines::missing(&directory, tail.end() + 1),
+            None => format!("the log archive in {directory}, which has the newest writes, is missing"),
         }
     }
+}
+
+/// Returns the settings with which the record and the log archive are found. If the settings name the backup
+/// `NAME.CLUSTER`, these are still under `NAME`.
+async fn shared_settings(bucket: &dyn Bucket, settings: &Restore) -> Result<Restore, RestoreError> {
+    if let Some((name, cluster)) = settings.location.name().rsplit_once('.')
+        && cluster.len() >= 16
+        && full_backup::find(bucket, settings).await?.is_some_and(|backup| *backup.maker() == *cluster)
+    {
+        return Ok(Restore {
+            location: settings.location.with_name(name),
+            cluster: cluster.into(),
+            ..settings.clone()
+        });
+    }
+    Ok(settings.clone())
 }

@@ -1,14 +1,12 @@
-//! Finds the end of a timeline. For an object store without a manifest, also finds the newest timeline of a cluster.
+//! Finds the end of a timeline.
 
 use futures::TryStreamExt;
 
 use crate::archive::timelines::{self, Indexed, LastEntry, SegmentReader, Timeline};
 use crate::fetch::Error;
 use crate::manifest::Line;
-use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{Bucket, ListedObject};
-use rqlite_store::archive::BaseBackup;
 use rqlite_store::backup::DatabaseState;
 
 /// A timeline, and where it ends.
@@ -25,51 +23,6 @@ pub(crate) struct TimelineEnd {
     /// The state of its last base backup, if no segment follows that.
     pub state: Option<DatabaseState>,
     pub(crate) last_segment: Option<Indexed>,
-}
-
-/// Returns the ends of those `timelines` of `cluster` that may be the newest one. `announced` is the timeline that the
-/// cluster's leader has named last in its heartbeat. Most other timelines are ruled out by the names of their objects
-/// alone, so it doesn't matter if these objects are damaged or in cold storage.
-pub(crate) async fn newest(
-    bucket: &dyn Bucket,
-    cluster: &str,
-    timelines: &[Timeline],
-    announced: Option<&str>,
-) -> Result<Vec<TimelineEnd>, Error> {
-    let mut all = Vec::new();
-    for timeline in timelines {
-        all.extend(TimelineEnd::listed(cluster, timeline, timeline.newest_segments(bucket).await?.pop()));
-    }
-    let Some(top) = all.iter().max_by_key(|tail| tail.highest) else { return Ok(all) };
-    let first = top.first().unwrap_or(top.highest);
-    let written = top.written;
-    let is_announced = |tail: &TimelineEnd| Some(tail.timeline.name.as_str()) == announced;
-    // A timeline with lower indexes can only be newer if a node was started from an old disk. In that case its objects
-    // are newer by the object store's clock, so such timelines remain candidates.
-    all.retain(|tail| tail.highest >= first || tail.written > written || is_announced(tail));
-    for tail in &mut all {
-        tail.complete(bucket).await?;
-    }
-    if all.len() > 1 {
-        let mut beginnings = Vec::new();
-        for tail in &all {
-            beginnings.push(tail.timeline.beginning(bucket).await.ok());
-        }
-        let is_superseded = |old: &TimelineEnd| {
-            let others = all.iter().zip(&beginnings).filter(|(new, _)| new.timeline.name != old.timeline.name);
-            others.into_iter().any(|(new, base)| new.supersedes(base.as_ref(), old))
-        };
-        let mut superseded = all.iter().map(is_superseded).collect::<Vec<_>>().into_iter();
-        if superseded.as_slice().contains(&false) {
-            all.retain(|_| superseded.next() == Some(false));
-        }
-    }
-    // If several timelines remain, two nodes have run from copies of one disk. The heartbeat names the timeline of the
-    // node that made the backups.
-    if all.iter().any(is_announced) {
-        all.retain(is_announced);
-    }
-    Ok(all)
 }
 
 impl TimelineEnd {
@@ -172,41 +125,8 @@ impl TimelineEnd {
         Ok(LastEntry { term: base.term, index: base.index, time: base.time })
     }
 
-    fn first(&self) -> Option<u64> {
-        self.timeline.bases.first().map(|base| base.index)
-    }
-
-    /// Returns the time of its last entry, or 0 if that can't be read.
-    pub(crate) fn ended(&self) -> UnixTime {
-        self.last.as_ref().map_or(UnixTime::EPOCH, |last| last.time)
-    }
-
     /// Returns the index of its last entry, as far as that is known.
     pub(crate) fn end(&self) -> u64 {
         self.last.as_ref().map_or(self.highest, |last| last.index)
-    }
-
-    /// Whether the cluster continued with this timeline after `old`. `base` is the oldest base backup of this timeline.
-    fn supersedes(&self, base: Option<&BaseBackup>, old: &Self) -> bool {
-        let ended = old.ended();
-        match base {
-            // If `old` continues beyond the fork, either a node was rolled back to an old disk, or two copies of it
-            // have run side by side. `old` is superseded only if it had ended before this timeline began.
-            Some(BaseBackup { previous, time, .. }) if previous.timeline == old.timeline.name => {
-                old.end() <= previous.index || ended <= *time
-            }
-            // `old` has only a first base backup: a leader has completed it, but the cluster has adopted the next
-            // leader's base backup instead.
-            _ if old.last_segment.is_none() && self.last_segment.is_some() && old.end() <= self.end() => true,
-            // After a boot, the new timeline doesn't name its predecessor, so only indexes and times can be compared.
-            _ => self.first() >= Some(old.end()) && self.last.as_ref().map_or(true, |last| last.time >= ended),
-        }
-    }
-
-    pub(crate) fn describe(&self) -> String {
-        match &self.last {
-            Ok(last) => format!("{}/{} is of {}", self.timeline.name, last.index, rfc3339(Some(last.time))),
-            Err(why) => format!("{} can't be read: {why}", self.timeline.name),
-        }
     }
 }

@@ -351,18 +351,8 @@ fn backups(backups: Option<&AutoBackups>) -> Vec<Problem> {
     found.extend(check.filter(|_| !has_failed).map(|text| Problem::new(&kind::CHECKS_FAIL, text).logged()));
     let removal = backups.duty_error(Duty::Removal).or(of_archive(Duty::Removal));
     found.extend(removal.map(|text| Problem::new(&kind::CLEANUP_FAILS, text).logged()));
-    found.extend(backups.outlived_cluster().map(|other| {
-        let text = format!(
-            "the store still calls cluster {other} current, which has stopped, so a recovery would refuse to choose"
-        );
-        Problem::new(&kind::NOT_CURRENT, text)
-    }));
-    found.extend(backups.contesting_cluster().map(|other| {
-        let text = format!(
-            "cluster {other} was started from the store while this one was down, so a recovery would refuse to choose"
-        );
-        Problem::new(&kind::NOT_CURRENT, text)
-    }));
+    found.extend(backups.conflict().map(|text| Problem::new(&kind::NOT_CURRENT, text)));
+    found.extend(backups.lost_store().map(|text| Problem::new(&kind::STORE_LOST, text)));
     found.extend(
         damaged.map(|why| {
             Problem::new(&kind::BACKUP_DAMAGED, format!("a backup failed its verification: {why}")).logged()

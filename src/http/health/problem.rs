@@ -66,7 +66,8 @@ kinds! {
     ARCHIVE_GAP = "archive_gap", Warning, "the-log-archive-has-a-gap", Some("the log archive has no gap any more");
     CHECKS_FAIL = "backup_checks_fail", Warning, "backups-cant-be-checked", Some("backups are checked again");
     CLEANUP_FAILS = "cleanup_fails", Warning, "old-backups-arent-removed", Some("old backups are removed again");
-    NOT_CURRENT = "backups_not_current", Warning, "a-recovery-wouldnt-take-this-cluster", Some("a recovery would no longer refuse to choose");
+    NOT_CURRENT = "backups_not_current", Warning, "a-recovery-wouldnt-take-this-cluster", Some("a recovery would take this cluster");
+    STORE_LOST = "backup_store_lost", Error, "the-store-has-vanished", Some("the store of the backups is the known one");
     CHANGES_FAIL = "changes_fail", Error, "changes-arent-delivered", None;
     VACUUM = "vacuum_unfinished", Warning, "a-vacuum-is-unfinished", Some("a VACUUM has run to its end");
     INTERNAL_ERROR = "internal_error", Error, "a-bug-has-ended-some-work", Some("no bug has ended any work for an hour");
@@ -90,6 +91,7 @@ impl Kind {
             CHECKS_FAIL,
             CLEANUP_FAILS,
             NOT_CURRENT,
+            STORE_LOST,
         ];
         of_backups.contains(self) || [LINK_SLOW, NODE_LAGS, VACUUM].contains(self)
     }

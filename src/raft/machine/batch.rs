@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use super::{Machine, Response};
 use crate::attestation::{Digest, IndexedDigest, after_entry};
+use crate::runs::{self, Runs};
 use crate::types::{Entry, LogId, StoredMembership};
 use rqlite_base::world::{Origin, UnixTime};
 use rqlite_db::changes::Removed;
@@ -63,7 +64,7 @@ struct Batch {
 }
 
 /// The state that is restored if the shared transaction is rolled back.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Default)]
 struct Committed {
     responses: usize,
     last_command: Option<(LogId, UnixTime)>,
@@ -71,6 +72,7 @@ struct Committed {
     last_change: Option<LogId>,
     time_ms: u64,
     digest: Option<Digest>,
+    runs: Runs,
 }
 
 impl Machine {
@@ -164,6 +166,7 @@ impl Machine {
                     last_change: self.applied.last_change,
                     time_ms: self.applied.time_ms,
                     digest: self.applied.digest,
+                    runs: self.applied.runs.clone(),
                 };
             }
             let has_company = self.database.writer().is_sharing() || n + 1 < entries.len();
@@ -185,7 +188,8 @@ impl Machine {
 
     /// Restores the state of the last commit, after the database has rolled back the shared transaction.
     fn roll_back(&mut self, batch: &mut Batch) {
-        let Committed { responses, last_command, last_applied, last_change, time_ms, digest } = batch.committed;
+        let Committed { responses, last_command, last_applied, last_change, time_ms, digest, runs } =
+            batch.committed.clone();
         let first = last_applied.map_or(0, |id| id.index + 1);
         let cause = first + (batch.responses.len() - responses) as u64;
         self.rolled_back = Some(RolledBack {
@@ -200,6 +204,7 @@ impl Machine {
         self.applied.last_change = last_change;
         self.applied.time_ms = time_ms;
         self.applied.digest = digest;
+        self.applied.runs = runs;
         self.count_changes();
     }
 
@@ -216,6 +221,7 @@ impl Machine {
             assert_eq!(log_id.index, last + 1, "an entry would be left out or applied twice");
         }
         let at = |fault: Fault| Fault(format!("cannot apply log entry {}: {}", log_id.index, fault.0));
+        let mut write = None;
         let response = match &entry.payload {
             EntryPayload::Blank => Response::Done,
             EntryPayload::Membership(membership) => {
@@ -238,7 +244,10 @@ impl Machine {
                 let command = Command::decode(payload.0.clone())
                     .map_err(|error| at(Fault(format!("it can't be decoded ({error}); is this rqlited too old?"))))?;
                 let time = UnixTime::from_millis(command.time_ms);
-                let Some(response) = self.command(log_id, command, wants_rows, shares).map_err(at)? else {
+                if self.applied.format_version >= runs::FORMAT_VERSION {
+                    write = runs::write_seed(&command);
+                }
+                let Some(response) = self.command(log_id, command, write, wants_rows, shares).map_err(at)? else {
                     return Ok(None);
                 };
                 self.metrics.times.apply.end(began);
@@ -254,6 +263,8 @@ impl Machine {
         // A load or boot that has replaced the database has already stored the whole state after its entry.
         if self.applied.last_applied != Some(log_id) {
             self.applied.last_applied = Some(log_id);
+            let has_changed = self.applied.last_change == Some(log_id);
+            self.applied.runs.note(log_id, if has_changed { write } else { None });
             let loaded = &self.applied.loaded_sha256;
             let digest = self.applied.digest;
             self.applied.digest = digest.map(|digest| after_entry(&digest, log_id.index, &response, loaded));

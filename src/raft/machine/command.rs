@@ -4,6 +4,7 @@ use super::{Machine, Refusal, Response};
 use crate::applied::Applied;
 use crate::attestation;
 use crate::load::{Load, Spool};
+use crate::runs::{self, Runs};
 use crate::types::LogId;
 use rqlite_base::format_version::LATEST;
 use rqlite_base::sql::{Class, classify};
@@ -21,10 +22,12 @@ use rqlite_db::value::StatementResult;
 
 impl Machine {
     /// Applies a command. Returns `None` if the transaction that it `shares` with other entries was rolled back.
+    /// `write` is the command's [`runs::write_seed`].
     pub(super) fn command(
         &mut self,
         log_id: LogId,
         command: Command,
+        write: Option<u64>,
         wants_rows: bool,
         shares: bool,
     ) -> Result<Option<Response>, Fault> {
@@ -92,9 +95,9 @@ impl Machine {
                 Ok(_) if commit.unchanged_since.is_some_and(|index| index != self.last_change()) => {
                     Ok(Response::Refused(Refusal::Changed))
                 }
-                Ok(load) => self.adopt(log_id, load, commit),
+                Ok(load) => self.adopt(log_id, load, commit, write),
             },
-            Some(Kind::Boot(boot)) => self.boot(log_id, &boot),
+            Some(Kind::Boot(boot)) => self.boot(log_id, &boot, write),
             Some(Kind::LoadAbort(abort)) => {
                 if self.open_load() != Some(abort.load_id) {
                     Ok(Response::Refused(Refusal::NoSuchLoad))
@@ -205,6 +208,9 @@ impl Machine {
         if let Some(bytes) = settings.statement_bytes {
             self.applied.statement_bytes = bytes;
         }
+        if let Some(location) = settings.backup_location {
+            self.applied.backup_location = location;
+        }
         if let Some(archived) = settings.archived {
             self.applied.archived = archived;
         }
@@ -236,6 +242,10 @@ impl Machine {
         }
         if level > self.applied.format_version {
             self.database.raise_format_version(level)?;
+            if (self.applied.format_version + 1..=level).contains(&runs::FORMAT_VERSION) {
+                self.applied.runs = Runs::before(self.applied.last_change);
+                self.applied.began_with.clone_from(&self.applied.loaded_sha256);
+            }
             self.applied.format_version = level;
             if level >= attestation::FORMAT_VERSION_MIN {
                 self.applied.digest.get_or_insert(attestation::INITIAL_DIGEST);
@@ -336,9 +346,15 @@ impl Machine {
     /// Makes the file of a committed load the database. The file's content was checked before the load began, so an
     /// error here is a fault of this node. The node then stops with the old database, and tries again at the next
     /// start.
-    fn adopt(&mut self, log_id: LogId, mut load: Load, commit: LoadCommit) -> Result<Response, Fault> {
+    fn adopt(
+        &mut self,
+        log_id: LogId,
+        mut load: Load,
+        commit: LoadCommit,
+        write: Option<u64>,
+    ) -> Result<Response, Fault> {
         load.prepare(&*self.world.disk).map_err(|error| Fault(error.to_string()))?;
-        let mut applied = self.loaded(log_id, commit.sha256);
+        let mut applied = self.loaded(log_id, commit.sha256, write);
         if commit.unchanged_since.is_some() {
             applied.foreign_keys = self.applied.foreign_keys;
         }
@@ -351,7 +367,7 @@ impl Machine {
     ///
     /// A start replays this entry only if the node stopped before the file became the database. The temporary file is
     /// gone by then, and the entry does nothing.
-    fn boot(&mut self, log_id: LogId, boot: &Boot) -> Result<Response, Fault> {
+    fn boot(&mut self, log_id: LogId, boot: &Boot, write: Option<u64>) -> Result<Response, Fault> {
         let spool = self.take_spool(boot.spool);
         if self.load.is_some() {
             return Ok(Response::Refused(Refusal::LoadInProgress));
@@ -362,7 +378,7 @@ impl Machine {
         let Some(spool) = spool else {
             return Ok(Response::Refused(Refusal::NoSuchLoad));
         };
-        let loaded = self.loaded(log_id, boot.sha256.clone());
+        let loaded = self.loaded(log_id, boot.sha256.clone(), write);
         // Replaying the log on the old database wouldn't produce the new database, so the log archive can't continue
         // its timeline.
         let applied = Applied {
@@ -381,7 +397,7 @@ impl Machine {
     }
 
     /// The replicated state after a load at `log_id`.
-    fn loaded(&self, log_id: LogId, loaded_sha256: String) -> Applied {
+    fn loaded(&self, log_id: LogId, loaded_sha256: String, write: Option<u64>) -> Applied {
         let foreign_keys = self.applied.foreign_keys_default;
         let last_applied = Some(log_id);
         let last_change = Some(log_id);
@@ -393,14 +409,11 @@ impl Machine {
             attestation::after_entry(&before, log_id.index, &Response::Done, &loaded_sha256)
         };
         let digest = self.applied.digest.map(after);
-        Applied {
-            last_applied,
-            last_change,
-            foreign_keys,
-            next_auto_vacuum: None,
-            digest,
-            loaded_sha256,
-            ..self.applied.clone()
+        let mut before = self.applied.clone();
+        before.runs.note(log_id, write);
+        if before.last_change.is_none() && before.format_version >= runs::FORMAT_VERSION {
+            before.began_with.clone_from(&loaded_sha256);
         }
+        Applied { last_applied, last_change, foreign_keys, next_auto_vacuum: None, digest, loaded_sha256, ..before }
     }
 }

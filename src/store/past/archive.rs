@@ -16,6 +16,9 @@ use prost::Message;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
+use super::ids::ClusterId;
+use super::origin::Origin;
+use super::points::EntryId;
 use super::points::{DatedEntry, TimelineEntry};
 use super::timeline::TimelineState;
 use crate::Error;
@@ -36,9 +39,11 @@ use rqlite_raft::applied::Applied;
 use rqlite_raft::convert::{self, log_id};
 use rqlite_raft::machine::{Machine, Pinned};
 use rqlite_raft::observed::Observed;
+use rqlite_raft::runs;
 use rqlite_raft::types::proto;
 
 pub use rqlite_raft::archive::{Archived, Damaged, Decoder};
+pub use rqlite_raft::runs::{Run, UNNAMED, is_maintenance};
 
 /// How often a boot or a shutdown checks whether the archive has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -95,6 +100,25 @@ pub struct ArchiveProgress {
     pub fingerprint_since: u64,
     /// Indexes of the entries that an operator wants skipped.
     pub skipped: Vec<u64>,
+}
+
+/// What a cluster's database began with, and what clients have written to it since.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Descent {
+    pub cluster: ClusterId,
+    pub origin: Origin,
+    /// The newest runs, the oldest first. `None` before format version 9.
+    pub runs: Option<Vec<Run>>,
+    /// The last entry that was applied.
+    pub applied: EntryId,
+    /// The location that has had backups of this cluster; empty if none is known.
+    pub backup_location: String,
+}
+
+/// Before format version 9, only the last load is known.
+fn origin(applied: &Applied) -> Origin {
+    let has_runs = applied.format_version >= runs::FORMAT_VERSION;
+    Origin::parse(if has_runs { &applied.began_with } else { &applied.loaded_sha256 })
 }
 
 /// Describes a base backup in the archive.
@@ -171,9 +195,9 @@ impl BaseBackup {
         backup::state(&self.applied)
     }
 
-    /// Returns the SHA-256 of the file that the cluster's database was loaded from; empty if there was no load.
-    pub fn origin(&self) -> &str {
-        &self.applied.loaded_sha256
+    /// Returns what the cluster's database began with.
+    pub fn origin(&self) -> Origin {
+        origin(&self.applied)
     }
 
     /// Whether the entries after this base backup are still applied as they were when it was made: neither the SQLite
@@ -234,6 +258,33 @@ impl Archive {
             skipped: applied.skipped,
             cluster_id: applied.cluster_id,
         })
+    }
+
+    /// Returns the descent of this node's database, or `None` if nothing was ever written to it.
+    pub async fn descent(&self) -> Option<Descent> {
+        let applied = self.raft.machine.call(|machine| machine.applied().clone()).await;
+        let last = applied.last_change.and(applied.last_applied)?;
+        Some(Descent {
+            cluster: ClusterId::parse(&applied.cluster_id)?,
+            origin: origin(&applied),
+            runs: (applied.format_version >= runs::FORMAT_VERSION).then(|| applied.runs.to_vec()),
+            applied: EntryId { term: last.leader_id.term, index: last.index },
+            backup_location: applied.backup_location,
+        })
+    }
+
+    /// Whether all members tell the writes of clients from other changes.
+    pub(crate) async fn has_runs(&self) -> Result<bool, Error> {
+        self.format_version.is_at_least(runs::FORMAT_VERSION).await
+    }
+
+    /// Replicates that `location` has backups of this cluster, if the format version allows that.
+    pub async fn set_backup_location(&self, location: String) -> Result<(), Error> {
+        if self.has_runs().await? {
+            let settings = Settings { backup_location: Some(location), ..Settings::default() };
+            self.proposer.propose(Kind::Settings(settings)).await?;
+        }
+        Ok(())
     }
 
     /// Returns the applied entries `from..=upto` in the archive's format. Entries that this node has already purged are

@@ -213,12 +213,11 @@ impl Backups {
         Ok(Backup::new(self, &self.world, spool.into(), false, running))
     }
 
-    /// Returns the state of the leader's database, and the SHA-256 of the file that was loaded last. Returns `None` if
-    /// nothing was ever written.
-    pub async fn state(&self, timeout: Duration) -> Result<Option<(DatabaseState, String)>, Error> {
+    /// Returns the state of the leader's database, or `None` if nothing was ever written.
+    pub async fn state(&self, timeout: Duration) -> Result<Option<DatabaseState>, Error> {
         self.consistency.log_index(timeout).await?;
         let applied = self.machine.call(|machine| machine.applied().clone()).await;
-        Ok(state(&applied).map(|state| (state, applied.loaded_sha256)))
+        Ok(state(&applied))
     }
 
     /// Whether this node's database was ever loaded from a file.

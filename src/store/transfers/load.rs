@@ -24,6 +24,7 @@ use crate::Error;
 use crate::leadership::role::Leadership;
 use crate::lifecycle::fatal::Fatal;
 use crate::membership::members::Members;
+use crate::origin::Origin;
 use crate::past::archive::Archive;
 use crate::statements::proposer::Proposer;
 use crate::statements::write_lock::Hold;
@@ -161,14 +162,16 @@ impl Loads {
         Ok(Loaded { executed, warnings })
     }
 
-    /// Makes `file` the database of a cluster to which nothing was written yet. The cluster remembers `origin`, if
-    /// there is one, in place of the SHA-256 of the file.
+    /// Makes `file` the database of a cluster to which nothing was written yet. The cluster remembers `origin` in
+    /// place of the SHA-256 of the file.
     ///
     /// Errors: [`Error::Changed`] if something was written.
-    pub async fn load_initial(self, file: TemporaryFile, origin: Option<String>) -> Result<(), Error> {
+    pub async fn load_initial(self, file: TemporaryFile, origin: &Origin) -> Result<(), Error> {
+        // A new cluster is about to raise its format version. Before that, the load would count as a client's write.
+        self.archive.has_runs().await?;
         let mut received = self.uploads.measure(file.path()).await?;
         self.uploads.check_received(file.path(), &mut received, ()).await?;
-        received.sha256 = origin.unwrap_or(received.sha256);
+        received.sha256 = origin.to_string();
         self.replicate(file, received, Some(0)).await.map(drop)
     }
 

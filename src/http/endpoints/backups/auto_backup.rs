@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
-use crate::api::{Call, Failure, Params, Response};
+use crate::api::{Call, Failure, Params, Permission, Response};
 use crate::middleware::proxy;
 use crate::requests::params::{Forwarding, parameters};
 use crate::responses::error::cause;
@@ -28,18 +28,43 @@ parameters! {
     pub(crate) struct BackUpNow {
         /// Also makes a full backup, although the log archive has every write.
         full: bool,
+        /// First makes this cluster the one that recoveries take, and sets the others aside. Needs the permission `restore`.
+        promote: bool,
+        /// With `promote`: only shows what the others have that this cluster lacks.
+        dry_run: bool,
         forwarding: Forwarding,
     }
 }
 
 pub(crate) async fn handle(call: Call, Params(params): Params<BackUpNow>) -> Result<Response, Failure> {
+    if params.dry_run && !params.promote {
+        return Err(Failure::invalid("dry_run needs promote"));
+    }
+    // Retention will delete what is set aside. An account that only makes backups must not be able to cause that.
+    if params.promote && !call.has_permission(Permission::Restore).await? {
+        return Err(Failure::Unauthorized);
+    }
     let deadline = match forward(&call, params.forwarding).await? {
         ControlFlow::Continue(deadline) => deadline,
         ControlFlow::Break(response) => return Ok(response),
     };
     with_backups(&call, |backups| async move {
-        backups.back_up_now(params.full, deadline).await.map_err(|why| Failure::RetryLater(cause(why)))?;
-        Ok(response::ok(response::JSON, format!("{}\n", backups.status())))
+        let later = |why: String| Failure::RetryLater(cause(why));
+        let mut set_aside = None;
+        if params.promote {
+            let promoted = timeout_at(deadline, backups.promote(params.dry_run)).await;
+            let unknown = |_| Err("the store hasn't answered in time; ask again".into());
+            set_aside = Some(promoted.unwrap_or_else(unknown).map_err(later)?);
+        }
+        if !params.dry_run {
+            let done = if params.promote { "this cluster is promoted, but " } else { "" };
+            backups.back_up_now(params.full, deadline).await.map_err(|why| later(format!("{done}{why}")))?;
+        }
+        let mut answer = backups.status();
+        if let Some(others) = set_aside {
+            answer["set_aside"] = serde_json::json!(others);
+        }
+        Ok(response::ok(response::JSON, format!("{answer}\n")))
     })
     .await
 }

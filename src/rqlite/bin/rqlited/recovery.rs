@@ -19,7 +19,7 @@ use rqlite::backup::{Cause, RestoreError, archive, config, store_errors};
 use rqlite::db::check::{CheckError, check, destroyed_in_file};
 use rqlite::db::setup;
 use rqlite::go::time::rfc3339;
-use rqlite::objects::{Bucket, Http, Location};
+use rqlite::objects::{Bucket, Http};
 use rqlite::world::{World, os, runtime};
 use rqlite::{escape, extensions};
 use tempfile::TempDir;
@@ -107,14 +107,15 @@ pub fn prepare_sqlite(world: &World, paths: &[PathBuf], directory: &Path) -> Res
 
 pub fn show(path: &Path, proves: bool, extensions: &[PathBuf]) -> ExitCode {
     run(async |world| {
-        let location = config::recovery_of(world, path)?.location;
+        let settings = config::recovery_of(world, path)?;
+        let location = &settings.location;
         let mut proved = Ok(Ok(()));
         if proves {
             let directory = tempfile::tempdir()?;
             prepare_sqlite(world, extensions, directory.path())?;
-            proved = work_in(&directory, prove(world, &location, directory.path(), &mut print)).await;
+            proved = work_in(&directory, prove(world, location, directory.path(), &mut print)).await;
         }
-        show_restorable(world, &location).await.map_err(|error| store_errors::explain(world, &location, error))?;
+        show_restorable(world, &settings).await.map_err(|error| store_errors::explain(world, location, error))?;
         Ok(proved??)
     })
 }
@@ -128,10 +129,15 @@ pub fn prune(path: &Path, is_dry_run: bool) -> ExitCode {
 }
 
 /// Prints the recovery points that can be restored, the oldest first.
-async fn show_restorable(world: &World, location: &Location) -> Result<(), RestoreError> {
+async fn show_restorable(world: &World, settings: &config::Restore) -> Result<(), RestoreError> {
+    let location = &settings.location;
     let http = Http::new(world)?;
     let bucket: Arc<dyn Bucket> = location.open(&http)?.into();
-    let timelines = manifest::all_timelines(&*bucket, location.name()).await?;
+    let mut timelines = manifest::all_timelines(&*bucket, location.name()).await?;
+    let mut standings = recovery::standings(&*bucket, settings).await?;
+    for Described { timeline, notes } in &mut timelines {
+        notes.splice(..0, standings.remove(&timeline.name));
+    }
     let mut found = Vec::new();
     for Described { timeline, notes } in &timelines {
         let restorable = Restorable::find(world, &bucket, timeline).await?;

@@ -1,0 +1,168 @@
+//! The record of all lines. `docs/reference/archive-format.md` describes how it is stored.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::history::{History, Writes};
+use rqlite_store::ids::{ClusterId, RunId, TimelineId};
+use rqlite_store::origin::Origin;
+use rqlite_store::points::{EntryId, Mark};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Record {
+    /// In the order in which they began.
+    pub lines: Vec<Line>,
+    /// The highest sequence number of a full backup.
+    pub number: u64,
+    /// The clusters that have had backups in this location, and have found all of them gone.
+    pub began_anew: BTreeSet<ClusterId>,
+    /// The clusters that have seen another cluster make the full backups.
+    pub ran_beside: BTreeSet<ClusterId>,
+    /// Whether the cluster that has last made the full backups had `adopt` set. For the next cluster, that setting is
+    /// then a leftover, and no decision.
+    pub has_adopted: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Line {
+    pub cluster: ClusterId,
+    pub place: Place,
+    pub status: Status,
+    pub history: History,
+    /// The process that has recorded the history.
+    pub writer: String,
+    /// A change that the object store has had. If the objects end before it, some are lost.
+    pub reached: Option<EntryId>,
+    /// What the names of the newest full backup and of the next one begin with: the digits of a time, or nothing.
+    pub backups: Vec<String>,
+    /// The cluster that a person has chosen as the predecessor of this one.
+    pub chosen: Option<ClusterId>,
+    /// What the object store has now.
+    #[serde(skip)]
+    pub found: Option<Found>,
+}
+
+/// Where the objects of a line are.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Place {
+    Timeline(TimelineId),
+    /// Full backups under the name that the settings give.
+    Backups,
+    /// Full backups under `NAME.CLUSTER`.
+    SideBackups,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum Status {
+    Open,
+    /// A later line has all its writes, so nobody looks at its objects. Its cluster opens it again before an upload.
+    Closed,
+    SetAside,
+}
+
+/// The end of a line's objects.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Found {
+    pub last: EntryId,
+    /// The checksum of a full backup.
+    pub sha256: Option<String>,
+}
+
+impl Line {
+    pub(crate) fn new(cluster: ClusterId, place: Place) -> Self {
+        Self {
+            history: History::unknown(RunId::from(&cluster)),
+            cluster,
+            place,
+            status: Status::Open,
+            writer: String::new(),
+            reached: None,
+            backups: Vec::new(),
+            chosen: None,
+            found: None,
+        }
+    }
+
+    pub(crate) fn timeline(&self) -> Option<&TimelineId> {
+        if let Place::Timeline(timeline) = &self.place { Some(timeline) } else { None }
+    }
+
+    /// Returns the writes that were uploaded, even if their objects are lost.
+    pub(crate) fn uploaded(&self) -> Writes {
+        self.reached.map_or_else(Writes::default, |entry| self.history.at(entry))
+    }
+
+    /// Returns the writes that were uploaded, or may be on their way.
+    pub(crate) fn announced(&self) -> Writes {
+        self.history.at(self.history.known.max(self.reached.unwrap_or_default()))
+    }
+
+    /// Returns the writes that a recovery would get from this line.
+    pub(crate) fn restorable(&self) -> Option<Writes> {
+        Some(self.history.at(self.found.as_ref()?.last))
+    }
+
+    /// Returns the [`Origin::marks`] of a cluster that is recovered from this line.
+    pub(crate) fn marks(&self) -> Vec<Mark> {
+        let writes = self.restorable().unwrap_or_default();
+        let runs = [&self.history.log].into_iter().chain(writes.last.as_ref().map(|last| &last.run));
+        runs.filter_map(|run| writes.of_run(run).cloned()).collect()
+    }
+}
+
+impl Record {
+    pub(crate) fn open(&self) -> impl DoubleEndedIterator<Item = &Line> + Clone {
+        self.lines.iter().filter(|line| line.status == Status::Open)
+    }
+
+    pub(crate) fn lines_of(&self, cluster: &str) -> impl DoubleEndedIterator<Item = &Line> + Clone {
+        self.lines.iter().filter(move |line| *line.cluster == *cluster)
+    }
+
+    /// Whether `cluster` has lines, and a person has set all of them aside.
+    pub(crate) fn is_set_aside(&self, cluster: &str) -> bool {
+        let mut lines = self.lines_of(cluster).peekable();
+        lines.peek().is_some() && lines.all(|line| line.status == Status::SetAside)
+    }
+
+    pub(crate) fn position(&self, cluster: &ClusterId, place: &Place) -> Option<usize> {
+        self.lines.iter().rposition(|line| line.cluster == *cluster && line.place == *place)
+    }
+
+    /// Returns the writes with which a cluster of this `origin` has begun.
+    pub(crate) fn inherited(&self, origin: &Origin) -> Writes {
+        let mut writes = if origin.marks.is_empty() { self.look_up(origin) } else { Writes::up_to(&origin.marks) };
+        for line in self.lines.iter().rev() {
+            let uploaded = line.uploaded();
+            if uploaded.last.is_some() && writes.contains(&uploaded) {
+                writes.absorb(&uploaded);
+            }
+        }
+        writes
+    }
+
+    /// Finds the state that an origin names only by a recovery point, or by the checksum of a file.
+    fn look_up(&self, origin: &Origin) -> Writes {
+        let of_point = origin.end.as_ref().and_then(|end| {
+            let line = self.lines.iter().find(|line| line.timeline().is_some_and(|id| **id == end.timeline))?;
+            Some(line.history.at(EntryId { term: line.reached?.term, index: end.index }))
+        });
+        let is_file = |found: &Found| found.sha256.as_ref() == Some(&origin.sha256);
+        let of_file =
+            self.lines.iter().find(|line| line.found.as_ref().is_some_and(is_file)).and_then(Line::restorable);
+        match (of_point, of_file) {
+            (Some(point), Some(file)) if !point.contains(&file) => file,
+            (Some(writes), _) | (None, Some(writes)) => writes,
+            // Data from elsewhere counts as a write, so that no cluster without it is taken instead.
+            (None, None) => {
+                let (name, index) = origin.end.as_ref().map_or((&origin.sha256, 0), |end| (&end.timeline, end.index));
+                let run = RunId::parse(&name.chars().filter(char::is_ascii_alphanumeric).take(16).collect::<String>());
+                Writes::up_to(run.map(|run| Mark { run, entry: EntryId { term: 0, index } }).as_slice())
+            }
+        }
+    }
+}

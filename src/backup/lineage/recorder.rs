@@ -1,0 +1,236 @@
+//! Keeps the record up to date while this node leads, and knows what it means for this cluster.
+//!
+//! The leader gathers the evidence when its term begins, and whenever somebody else has changed the record. In between,
+//! one request for the record's version is enough.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::changes::{Forked, Leader};
+use super::evidence::Evidence;
+use super::record::{Place, Record, Status};
+use super::rule::Role;
+use crate::config;
+use crate::document::{self, ATTEMPTS_MAX, Document, FORBIDDEN_PAUSE};
+use crate::duties::{PublisherStatus, QUORUM_TIMEOUT};
+use crate::failure::Failure;
+use crate::recovery::full_backup;
+use rqlite_objects::{Bucket, Condition, Error, Http};
+use rqlite_store::Store;
+use rqlite_store::archive::Descent;
+use rqlite_store::points::EntryId;
+
+/// Changes the record, and returns whether it has to be stored.
+pub(crate) type Change<'a> = &'a (dyn Fn(&mut Record, &Leader) -> Result<bool, Forked> + Sync);
+
+/// Full backups and the log archive share one `Recorder`.
+pub(crate) struct Recorder {
+    store: Store,
+    http: Http,
+    settings: config::Backup,
+    /// Whether `-auto-restore` told this node to start from the same location.
+    is_restore_source: bool,
+    /// The status of the full backups, which says what the account may do.
+    health: Arc<Mutex<PublisherStatus>>,
+    /// Held during an update.
+    source: tokio::sync::Mutex<Source>,
+    is_stale: AtomicBool,
+    view: Mutex<Option<Arc<View>>>,
+    error: Mutex<Option<String>>,
+}
+
+/// The result of an update.
+pub(crate) struct View {
+    pub record: Record,
+    pub leader: Leader,
+}
+
+#[derive(Default)]
+struct Source {
+    record: Record,
+    /// The version of the stored record, and the term in which the evidence was gathered.
+    version: Option<String>,
+    term: Option<u64>,
+    /// Whether `record` has something that the stored record must get.
+    is_due: bool,
+    forbidden_at: Option<Instant>,
+}
+
+impl Recorder {
+    pub(crate) fn new(
+        store: &Store,
+        http: &Http,
+        settings: &config::Backup,
+        is_restore_source: bool,
+        health: Arc<Mutex<PublisherStatus>>,
+    ) -> Self {
+        Self {
+            store: store.clone(),
+            http: http.clone(),
+            settings: settings.clone(),
+            is_restore_source,
+            health,
+            source: Default::default(),
+            is_stale: AtomicBool::new(false),
+            view: Mutex::default(),
+            error: Mutex::default(),
+        }
+    }
+
+    /// Returns the result of the last update that has succeeded.
+    pub(crate) fn view(&self) -> Option<Arc<View>> {
+        self.view.lock().clone()
+    }
+
+    pub(crate) fn role(&self) -> Option<Role> {
+        Some(self.view()?.leader.role)
+    }
+
+    /// Returns why the last update has failed, if it has.
+    pub(crate) fn error(&self) -> Option<String> {
+        self.error.lock().clone()
+    }
+
+    /// Makes the next update gather the evidence, because somebody may have written without the record.
+    pub(crate) fn look_again(&self) {
+        self.is_stale.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) async fn refresh(&self) -> Result<Arc<View>, Failure> {
+        self.update(&|_, _| Ok(false)).await
+    }
+
+    /// Must succeed before the entries up to `index` are uploaded to `place`.
+    pub(crate) async fn announce(&self, place: &Place, index: u64) -> Result<(), Failure> {
+        self.update(&|record, leader| record.announce(leader, place, index)).await.map(drop)
+    }
+
+    /// Notes that `place` has the entries up to `last`. A recovery finds them without that, so a failure is only reported.
+    pub(crate) async fn confirm(&self, place: &Place, last: EntryId) {
+        drop(self.retry(false, &|record, leader| record.confirm(leader, place, last)).await);
+    }
+
+    /// Applies `change` to the newest record.
+    pub(crate) async fn update(&self, change: Change<'_>) -> Result<Arc<View>, Failure> {
+        self.retry(true, change).await
+    }
+
+    /// Without `reads`, the first attempt assumes that the record is still the same.
+    async fn retry(&self, reads: bool, change: Change<'_>) -> Result<Arc<View>, Failure> {
+        let mut source = self.source.lock().await;
+        let mut updated = Err(Error::Changed.into());
+        for attempt in 0..ATTEMPTS_MAX {
+            updated = Box::pin(self.attempt(&mut source, reads || attempt > 0, change)).await;
+            if !matches!(updated, Err(Failure::Store(Error::Changed))) {
+                break;
+            }
+        }
+        match &updated {
+            Ok(view) => {
+                *self.view.lock() = Some(view.clone());
+                *self.error.lock() = None;
+            }
+            Err(Failure::Node(_) | Failure::Early | Failure::Forked) => {}
+            Err(failure) => {
+                let text = format!("cannot update {}: {failure}", Record::name(self.settings.location.name()));
+                if self.error.lock().replace(text.clone()).is_none() {
+                    tracing::warn!("{text}");
+                }
+            }
+        }
+        updated
+    }
+
+    async fn attempt(&self, source: &mut Source, reads: bool, change: Change<'_>) -> Result<Arc<View>, Failure> {
+        let location = &self.settings.location;
+        let archive = self.store.archive();
+        let descent = archive.descent().await.ok_or(Failure::Early)?;
+        let bucket = location.open(&self.http)?;
+        let is_kept = source.forbidden_at.is_none_or(|at| at.elapsed() >= FORBIDDEN_PAUSE)
+            && self.health.lock().capabilities.is_none_or(|found| found.may_read);
+        let version = if reads && is_kept { self.version(&*bucket, source).await? } else { source.version.clone() };
+        let term = Some(self.store.leadership().term());
+        if self.is_stale.swap(false, Ordering::Relaxed) || version != source.version || term != source.term {
+            source.term = None;
+            let evidence = Box::pin(Evidence::gather(&*bucket, &self.settings.for_recovery())).await?;
+            // A deposed leader would take the writes of its successor for those of a rival.
+            archive.archive_progress(QUORUM_TIMEOUT).await?;
+            source.version = evidence.version.clone().or(version);
+            (source.record, source.is_due) = self.take_up(evidence, &descent);
+            source.term = term;
+        }
+        let descent = archive.descent().await.ok_or(Failure::Early)?;
+        let process = self.store.members().identity().hello().run;
+        let mut record = source.record.clone();
+        let leader = record.leader(&descent, &process);
+        let is_due = change(&mut record, &leader).map_err(|Forked| Failure::Forked)? || source.is_due;
+        if is_due && is_kept {
+            // Not every object store enforces the condition.
+            if !reads && self.version(&*bucket, source).await? != source.version {
+                return Err(Error::Changed.into());
+            }
+            let condition = source.version.clone().map_or(Condition::Absent, Condition::Matches);
+            let plain = location.unencrypted().open(&self.http)?;
+            match document::write(&*plain, location.name(), &record, condition).await {
+                Ok(version) => source.version = version,
+                Err(Error::Forbidden(why)) if source.version.is_none() => {
+                    if source.forbidden_at.replace(Instant::now()).is_none() {
+                        let name = Record::name(location.name());
+                        tracing::warn!(
+                            "the account may not keep {name}, so a recovery may have to ask more often: {why}"
+                        );
+                    }
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        source.is_due = is_due && source.forbidden_at.is_some() && source.version.is_none();
+        source.record = record.clone();
+        let has_backups = record.lines_of(&descent.cluster).any(|line| line.found.is_some());
+        if has_backups && source.version.is_some() && descent.backup_location != location.to_string() {
+            archive.set_backup_location(location.to_string()).await?;
+        }
+        Ok(Arc::new(View { leader: record.leader(&descent, &process), record }))
+    }
+
+    async fn version(&self, bucket: &dyn Bucket, source: &Source) -> Result<Option<String>, Error> {
+        match bucket.head(&Record::name(self.settings.location.name())).await {
+            // S3 also answers "forbidden" if there is no record and the account may not list objects. If there is one
+            // after all, the conditional write fails.
+            Err(Error::Forbidden(_)) if source.version.is_none() => Ok(None),
+            found => Ok(found?.map(|found| found.version)),
+        }
+    }
+
+    /// Returns the record with which this leader goes on, and whether it has to be stored.
+    fn take_up(&self, evidence: Evidence, descent: &Descent) -> (Record, bool) {
+        let own = evidence.record.lines.iter().enumerate().filter(|(_, line)| line.cluster == descent.cluster);
+        let is_known = own.into_iter().any(|(at, line)| at < evidence.recorded || line.found.is_some());
+        let has_vanished =
+            !is_known && evidence.unread.is_none() && descent.backup_location == self.settings.location.to_string();
+        // The first cluster in rqlite's place takes over from it, unless it was to start from its backup. In that case
+        // its origin says whether it has that backup.
+        let index_label = self.settings.location.index_label();
+        let follows_rqlite = evidence.record.lines.iter().all(|line| {
+            let labels = evidence.backup_of(line).and_then(|backup| backup.labels.as_ref());
+            full_backup::is_foreign(line) && labels.is_some_and(|labels| labels.contains_key(index_label))
+        });
+        let has_failed_to_restore = self.is_restore_source && descent.origin.is_empty();
+        let Evidence { mut record, recorded, manifest, .. } = evidence;
+        if follows_rqlite && !has_failed_to_restore && descent.origin.marks.is_empty() {
+            record.lines.iter_mut().for_each(|line| line.status = Status::SetAside);
+        }
+        if has_vanished {
+            record.began_anew.insert(descent.cluster.clone());
+        }
+        let is_due = has_vanished || record.lines.len() > recorded;
+        // Retention has removed what the manifest no longer has.
+        if !is_due && !manifest.lines.is_empty() {
+            record.lines.retain(|line| line.status != Status::Closed || manifest.line_for(line).is_some());
+        }
+        (record, is_due)
+    }
+}
