@@ -130,6 +130,13 @@ groups:
         annotations:
           summary: "The log archive of cluster {{ or $labels.cluster $labels.job }} lacks the latest writes"
           runbook: docs/guide/troubleshooting.md#backups-fail
+      - alert: RqliteRecoveryInDoubt
+        expr: rqlite_problem{kind=~"backups_not_current|backup_store_lost"} == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "A recovery would not get the writes of {{ $labels.instance }}"
+          runbook: docs/guide/troubleshooting.md#a-recovery-wouldnt-take-this-cluster
       # The node may have replaced the backup before the next scrape. `increase` misses a failure before the first scrape.
       - alert: RqliteVerificationFailed
         expr: |
