@@ -200,12 +200,7 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
     Box::pin(async move {
         let (Target::Latest, Ok(bucket)) = (&settings.at, settings.location.open(http)) else { return Vec::new() };
         let bucket: Arc<dyn Bucket> = bucket.into();
-        let newest = Newest::find(&*bucket, settings).await;
-        // A question lists its own candidates, and `continue_on_failure` must not answer it.
-        if matches!(newest, Err(RestoreError::Undecided(_))) {
-            return Vec::new();
-        }
-        let newest = newest.ok();
+        let newest = Newest::find(&*bucket, settings).await.ok();
         let mut found = Vec::new();
         if newest.as_ref().is_none_or(|newest| newest.source == RecoverySource::Archive)
             && let Ok(Some(backup)) = full_backup::find(&*bucket, settings).await
@@ -270,7 +265,8 @@ pub async fn standings(bucket: &dyn Bucket, settings: &Restore) -> Result<BTreeM
 
 /// Adds to an error what the operator can do instead.
 pub fn advise(error: RestoreError, alternatives: &[Alternative]) -> RestoreError {
-    if alternatives.is_empty() {
+    // A question lists its own candidates.
+    if alternatives.is_empty() || matches!(error, RestoreError::Undecided(_)) {
         return error;
     }
     let alternatives = alternatives.iter().map(Alternative::to_string).collect();

@@ -283,6 +283,21 @@ tests:
         exp_samples:
           - {labels: '{alertname="RqliteVerificationFailed", cluster="a", severity="warning"}', value: 1}
 
+  - name: a conflict between two clusters lasts until a promotion
+    interval: 1m
+    input_series:
+      - {series: 'up{job="rqlite", cluster="a", instance="a1"}', values: 1x20}
+      - {series: 'rqlite_ready{job="rqlite", cluster="a", instance="a1"}', values: 1x20}
+      - {series: 'rqlite_problem{job="rqlite", cluster="a", instance="a1", kind="backups_not_current"}', values: 0 1x2 0x10}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{alertname="RqliteRecoveryInDoubt", cluster="a", severity="critical"}', value: 1}
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: []
+
   - name: a slow disk flaps
     interval: 1m
     input_series:

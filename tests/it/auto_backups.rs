@@ -100,12 +100,13 @@ fn s12_an_unchanged_state_is_uploaded_once() {
     assert_ne!(first.etag, second.etag);
     assert_eq!(store.objects.versions("backups", NAME).len(), 2);
     let names: Vec<String> = store.objects.names().into_iter().map(|(_, name)| name).collect();
-    let expected = ["", ".owner/manifest.json", ".owner/sign"].map(|suffix| format!("{NAME}{suffix}"));
+    let expected =
+        ["", ".owner/lineage.json", ".owner/manifest.json", ".owner/sign"].map(|suffix| format!("{NAME}{suffix}"));
     assert_eq!(names, expected, "a test object is left in the store");
     assert_eq!(unpacked(&second).len(), second.metadata["rqlite-size"].parse::<usize>().unwrap());
 }
 
-/// Removes the ownership heartbeat, which tells new clusters that the previous cluster is gone, as the guide describes.
+/// Removes the ownership heartbeat, which tells new clusters that the previous cluster is gone.
 /// Otherwise they would wait for minutes.
 pub fn remove_heartbeats(store: &S3) {
     store.objects.remove("backups", &format!("{NAME}.owner/sign"));
@@ -119,9 +120,8 @@ fn s32_the_backup_of_another_is_left_alone_or_copied() {
     let mut node = node(directory.path(), &store, json!({}));
     node.start();
     node.execute("CREATE TABLE t(a)");
-    node.wait_until(|node| counter(node, "num_uploads_fail") > 1);
-    assert_eq!(store.objects.get("backups", NAME).unwrap().body, "precious");
-    assert_eq!(node.log().matches("failed to upload").count(), 1, "{}", node.log());
+    assert_eq!(wait_for_backup(&node, &store).body, "precious");
+    assert_eq!((&status(&node)["name"], &status(&node)["standing"]), (&json!(own_name(&node)), &json!("conflict")));
     node.kill();
 
     write_config(directory.path(), "backup.json", &store.config(NAME, json!({"adopt": true})));
@@ -135,7 +135,8 @@ fn s32_the_backup_of_another_is_left_alone_or_copied() {
     store.objects.put("backups", NAME, "of rqlite", rqlite.into());
     write_config(directory.path(), "backup.json", &store.config(NAME, json!({})));
     node.start();
-    wait_for_backup(&node, &store);
+    assert_eq!(wait_for_backup(&node, &store).body, "of rqlite");
+    assert_eq!(node.post("/auto-backup?promote", "").status, 200);
     assert_eq!(store.objects.get("backups", &format!("{NAME}.rqlite")).unwrap().body, "of rqlite");
 }
 
@@ -346,15 +347,13 @@ fn s42_an_old_disk_replaces_no_newer_backup() {
     std::fs::remove_dir_all(&node.data_dir).unwrap();
     std::fs::rename(&old, &node.data_dir).unwrap();
     node.start();
-    let is_refused = |node: &Node| status(node)["last_error"].as_str().unwrap().contains("holds a newer state");
-    node.wait_until(is_refused);
-    // Uploads must stay refused when this log has become longer than the one that was backed up.
+    node.wait_until(|node| status(node)["standing"] == "behind");
+    // The backup must stay when this log has become longer than the one that was backed up.
     for n in 0..20 {
         node.execute(&format!("INSERT INTO t VALUES({n})"));
     }
-    let failures = counter(&node, "num_uploads_fail");
-    node.wait_until(|node| counter(node, "num_uploads_fail") > failures + 1);
-    assert!(is_refused(&node));
+    wait_until_backed_up(&node);
+    assert_eq!(status(&node)["standing"], "conflict");
     assert_eq!(store.objects.get("backups", NAME).unwrap().etag, newest.etag);
 }
 

@@ -2,6 +2,7 @@
 
 mod gaps;
 mod manifest;
+mod promotion;
 mod retention;
 
 use std::collections::BTreeSet;
@@ -236,7 +237,7 @@ fn a_successor_goes_on_with_the_backups_and_can_be_lost_too() {
         insert(&successor, &[row]);
     }
     assert_eq!(site.restore("backup", json!({})), Ok(vec![1]));
-    assert_eq!(site.restore("latest", json!({"cluster": first_id})), Ok(vec![1, 2]));
+    assert!(site.restore("latest", json!({"cluster": first_id})).unwrap_err().contains("is stale"));
 
     site.store.objects.remove(BUCKET, "db.gz.owner/sign");
     let mut last = site.node(&["-auto-restore", "-auto-backup"], json!({"interval": "100ms"}));
@@ -249,18 +250,17 @@ fn a_successor_goes_on_with_the_backups_and_can_be_lost_too() {
 }
 
 #[test]
-fn what_other_clusters_have_written_is_not_recovered() {
+fn a_recovery_asks_if_other_clusters_have_other_writes() {
     let site = Site::new();
     let mut production = site.production(&[2]);
     let copy = site.start(&["-auto-restore", "-auto-backup"]);
     wait_for_archive(&copy);
     insert(&production, &[3]);
     insert(&copy, &[-1]);
-    eventually("production has shown that it runs", || site.standing(&cluster_id(&production)) == "current");
     let production_id = cluster_id(&production);
     production.kill();
     insert(&copy, &[-2]);
-    assert_eq!(site.latest(), Ok(vec![1, 2, 3]));
+    assert!(site.latest().unwrap_err().contains("several clusters may have"));
     assert_eq!(site.restore("latest", json!({"cluster": cluster_id(&copy)})), Ok(vec![-2, -1, 1, 2]));
 
     // In the hurry of a recovery, the operator forgets `-auto-restore`.
@@ -364,7 +364,7 @@ fn a_copy_of_the_store_without_metadata_has_the_newest_state_too() {
         assert_eq!(site.latest(), Ok(vec![1, 2]), "{key}");
     }
     site.store.objects.put(BUCKET, NAME, "somebody has put this file there", Default::default());
-    assert!(site.latest().unwrap_err().contains("somebody has replaced it"));
+    assert!(site.latest().unwrap_err().contains("another program has written"));
 }
 
 #[test]

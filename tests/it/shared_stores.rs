@@ -43,6 +43,7 @@ fn a_copy_of_a_cluster_that_lives_gets_a_backup_prefix_of_its_own() {
         production.wait_until(|node| counter(node, "num_uploads_ok") > uploads);
 
         // The copy keeps its own prefix after a restart, even though production is gone by then.
+        assert_eq!(production.post("/auto-backup?promote", "").status, 200);
         production.kill();
         copy.kill();
         copy.start();

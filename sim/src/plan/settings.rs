@@ -111,6 +111,7 @@ mod tests {
         ),
         ("bandwidth", "a run uploads too little to reach a useful limit; `sim/tests/it/bandwidth.rs` tests it"),
         ("if_exists", "it matters only if the store is empty, and a run recovers only from a store that has a backup"),
+        ("copy", "no run copies its store; `tests/it/disaster_recovery/manifest.rs` does"),
         ("cluster", "no disaster hits a cluster that has a neighbour"),
     ];
 

@@ -264,6 +264,13 @@ impl Cluster {
                 shared.trace.line(format_args!("phase of the exercises"));
                 let result = exercises.run(choices).await;
                 shared.history().record_check(result);
+            } else if let (Some(main), Some(store)) = (&self.main, store) {
+                // The checks of the main cluster assume that it keeps its backups.
+                while !main.is_finished() {
+                    tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+                }
+                let result = exercises.take_over_the_clients(store, choices).await;
+                shared.history().record_check(result);
             }
         };
         add("check", checks.boxed_local());

@@ -126,12 +126,8 @@ impl<'a> Exercises<'a> {
 }
 
 /// Waits until `is_done`, or returns the `violation` after [`WAIT_MAX`].
-async fn wait_until(violation: &str, is_done: impl AsyncFnMut() -> bool) -> Checked {
-    wait_within(WAIT_MAX, violation, is_done).await
-}
-
-async fn wait_within(limit: Duration, violation: &str, mut is_done: impl AsyncFnMut() -> bool) -> Checked {
-    let deadline = Instant::now() + limit;
+async fn wait_until(violation: &str, mut is_done: impl AsyncFnMut() -> bool) -> Checked {
+    let deadline = Instant::now() + WAIT_MAX;
     while !is_done().await {
         if Instant::now() > deadline {
             return Err(violation.into());

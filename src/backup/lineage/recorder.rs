@@ -216,7 +216,8 @@ impl Recorder {
         let index_label = self.settings.location.index_label();
         let follows_rqlite = evidence.record.lines.iter().all(|line| {
             let labels = evidence.backup_of(line).and_then(|backup| backup.labels.as_ref());
-            full_backup::is_foreign(line) && labels.is_some_and(|labels| labels.contains_key(index_label))
+            let has_time = line.backups.iter().any(|stamp| !stamp.is_empty());
+            full_backup::is_foreign(line) && (has_time || labels.is_some_and(|labels| labels.contains_key(index_label)))
         });
         let has_failed_to_restore = self.is_restore_source && descent.origin.is_empty();
         let Evidence { mut record, recorded, manifest, .. } = evidence;

@@ -9,20 +9,13 @@ use bucket::server::S3;
 use bucket::{Listings, Outcome};
 use harness::node::{Node, write_config};
 use harness::wait::eventually;
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{BUCKET, NAME, Site, cluster_id, insert, rows, rows_in};
 use crate::archive::wait_for_archive;
 use crate::auto_backups::wait_until_backed_up;
 
 impl Site {
-    /// Returns the `standing` that the manifest gives to the last timeline of the cluster `id`.
-    pub(super) fn standing(&self, id: &str) -> Value {
-        let manifest = self.store.objects.get(BUCKET, "db.gz.owner/manifest.json").unwrap();
-        let manifest: Value = serde_json::from_slice(&manifest.body).unwrap();
-        manifest["lines"].as_array().unwrap().iter().rfind(|line| line["cluster"] == id).unwrap()["standing"].clone()
-    }
-
     /// Copies these objects to another object store, without their metadata.
     fn copy_to(&self, other: &S3, keys: &[String]) {
         for key in keys {
@@ -78,7 +71,8 @@ fn a_copy_that_is_made_while_the_cluster_writes_restores() {
         let (early, late): (Vec<_>, Vec<_>) = listed.into_iter().partition(|key| key != NAME);
         site.copy_to(&copy, &early);
         let of_copy = json!({"sub": copy.config(NAME, json!({}))["sub"]});
-        assert_eq!(site.restore("latest", of_copy.clone()), Ok(vec![1]));
+        assert!(site.restore("latest", of_copy.clone()).unwrap_err().contains(r#""copy": true"#));
+        assert_eq!(site.restore("latest", json!({"sub": of_copy["sub"], "copy": true})), Ok(vec![1]));
         site.copy_to(&copy, &late);
         assert_eq!(site.restore("latest", of_copy), Ok(vec![1, 2, 3]));
     }
@@ -103,16 +97,11 @@ fn a_retired_cluster_is_not_taken_after_a_move_to_new_machines() {
     let site = Site::new();
     let mut old = site.production(&[2]);
     let new = site.start(&["-auto-restore", "-auto-backup"]);
-    let ids = [cluster_id(&old), cluster_id(&new)];
     wait_for_archive(&new);
-    eventually("the old cluster has shown that it runs", || site.standing(&ids[0]) == "current");
     old.kill();
     insert(&new, &[3]);
-    assert_eq!(new.post("/auto-backup", "").status, 503);
-    eventually("the new one has outlasted it", || site.standing(&ids[1]) == "claiming");
-    let why = site.latest().unwrap_err();
-    assert!(why.contains("several clusters may have the newest state") && why.contains(&ids[1]), "{why}");
-    assert_eq!(site.restore("latest", json!({"cluster": ids[1]})), Ok(vec![1, 2, 3]));
+    assert_eq!(new.post("/auto-backup", "").status, 200);
+    assert_eq!(site.latest(), Ok(vec![1, 2, 3]));
 }
 
 #[test]
@@ -162,6 +151,7 @@ fn backing_up_now_waits_for_the_store_or_says_why_not() {
 fn a_script_rebuilds_a_base_backup_from_the_documented_format() {
     let directory = tempfile::tempdir().unwrap();
     let store = directory.path().join("store");
+    fs::create_dir(&store).unwrap();
     let settings = json!({"type": "file", "history": {"every": "50ms", "base_every": "1ms"}, "if_exists": true, "sub": {"dir": store, "name": NAME}});
     let settings = write_config(directory.path(), "backup.json", &settings);
     // The second cluster's base backup shares pages with the first cluster's. There are enough pages for a tree with
@@ -202,7 +192,7 @@ fn backing_up_now_replaces_what_the_store_has_lost() {
     let mut node = site.node(&["-auto-backup"], json!({"history": {"every": "1h"}}));
     node.start();
     node.execute("CREATE TABLE ballast AS SELECT randomblob(50000); CREATE TABLE t(a)");
-    for (row, lost) in (1..).zip(["nothing", "nothing", "/log/", "/pages/", "/base/", ""]) {
+    for (row, lost) in (1..).zip(["nothing", "nothing", "/log/", "/pages/", "/base/", ".history/"]) {
         site.keys(lost).iter().for_each(|key| site.store.objects.remove(BUCKET, key));
         node.execute(&format!("INSERT INTO t VALUES({row})"));
         let answer = node.post("/auto-backup?timeout=60s", "");
@@ -226,6 +216,8 @@ fn a_lost_node_that_boots_again_doesnt_replace_its_successor() {
     lost.start();
     eventually("it reports the contest", || lost.status("health.problems").to_string().contains("backups_not_current"));
     assert_eq!(lost.post("/auto-backup", "").status, 503);
+    assert_eq!(site.latest(), Ok(vec![1, 2, 3]));
+    insert(&lost, &[-1]);
     let why = site.latest().unwrap_err();
     assert!(why.contains("several clusters may have the newest state") && why.contains(&id), "{why}");
     assert_eq!(site.restore("latest", json!({"cluster": id})), Ok(vec![1, 2, 3]));
@@ -239,8 +231,8 @@ fn a_copy_that_lacks_the_newest_timeline_restores_the_one_before() {
     site.copy_to(&copy, &site.keys(""));
     let successor = site.start(&["-auto-restore", "-auto-backup"]);
     insert(&successor, &[3]);
-    site.copy_to(&copy, &site.keys("manifest.json"));
-    let of_copy = json!({"sub": copy.config(NAME, json!({}))["sub"]});
+    site.copy_to(&copy, &site.keys(".json"));
+    let of_copy = json!({"copy": true, "sub": copy.config(NAME, json!({}))["sub"]});
     assert_eq!(site.restore("latest", of_copy.clone()), Ok(vec![1, 2]));
     let (is_ok, said) = site.run("-drill", of_copy, &[]);
     assert!(!is_ok && said.contains("copy it again"), "{said}");
@@ -252,7 +244,6 @@ fn a_cluster_that_was_shut_down_is_not_taken_if_another_has_gone_on() {
     let mut old = site.production(&[2]);
     let new = site.start(&["-auto-restore", "-auto-backup"]);
     wait_for_archive(&new);
-    eventually("the old cluster has shown that it runs", || site.standing(&cluster_id(&old)) == "current");
     // If a cluster keeps writing after another cluster was restored from it, the two look like production and a test
     // copy.
     insert(&old, &[3]);

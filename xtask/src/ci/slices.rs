@@ -137,6 +137,7 @@ pub const SLICES: &[Slice] = &[
                 work: Work::Tests(&["recovery_points_are_right_after_many_kills"], Release, TIMED),
             },
             tests("requests to the store in a day", &["sim::it::store_traffic::"], Development),
+            tests("the rule for recoveries", &["the_rule_holds_in_all_longer_histories"], Development),
         ],
     },
     Slice {

@@ -32,7 +32,10 @@ impl Machine {
         let write = |path: &str, content: &[u8]| replace_small(disk, Path::new(path), content).expect("it is new");
         disk.create_dir(Path::new(DATA)).expect("a new disk doesn't fail");
         if let Some(storage) = &options.storage {
-            object_store::configure(storage, disk);
+            // An operator sets `adopt` for the successor. Inherited from the predecessor, it would do nothing.
+            let mut storage = *storage;
+            storage.adopts &= options.disaster.is_none();
+            object_store::configure(&storage, disk);
         }
         if options.cluster.is_encrypted {
             TLS.iter().for_each(|(_, file, content)| write(file, content));

@@ -44,12 +44,6 @@ impl Store {
         roots.chain(line["reached"].as_u64()).chain(backup.map(|backup| backup.changed.1)).max().unwrap_or(0)
     }
 
-    /// Whether the manifest has a line that may have replaced the current one. A recovery then asks the operator.
-    pub fn has_rival(&self) -> bool {
-        let is_rival = |line: &Value| line["standing"] == "claiming" || line["standing"] == "outlived";
-        self.manifest()["lines"].as_array().is_some_and(|lines| lines.iter().any(is_rival))
-    }
-
     fn manifest(&self) -> Value {
         let Some(object) = self.objects.get(BUCKET, &format!("{NAME}.owner/manifest.json")) else { return Value::Null };
         serde_json::from_slice(&plain(&object.body)).expect("nobody damages the manifest")

@@ -9,7 +9,7 @@ use rqlite::backup::recovery::{RecoverySource, Target};
 use rqlite::world::Event;
 use tokio::time::sleep;
 
-use super::{CALL_TIMEOUT, Checked, Exercises, WAIT_MAX, wait_until, wait_within};
+use super::{CALL_TIMEOUT, Checked, Exercises, WAIT_MAX, wait_until};
 use crate::checks::operations::Index;
 use crate::clients::named_points;
 use crate::cluster::machine::Machine;
@@ -20,8 +20,6 @@ use crate::random::Random;
 
 /// Time for the last requests of the nodes to reach the object store.
 const LAST_REQUESTS: Duration = Duration::from_millis(200);
-/// A restarted single node waits for up to two minutes before it claims the backups, and records that within another.
-const TWIN_WAIT: Duration = Duration::from_secs(200);
 
 impl Exercises<'_> {
     /// Names the present state, and lets retention pass over it. The names of the chaos phase seldom get that old.
@@ -45,11 +43,11 @@ impl Exercises<'_> {
     pub(super) async fn exercise_the_store(&self, random: &mut Random) -> Checked {
         // A cluster that began with an earlier state is a fork. The operator has to choose between it and its origin.
         let is_fork = self.options.origin == Origin::Store && self.options.storage.is_some_and(|it| it.at != "latest");
-        let Some(store) = self.store.filter(|_| !is_fork) else { return Ok(()) };
+        let Some(store) = self.store else { return Ok(()) };
+        if is_fork {
+            self.promote().await?;
+        }
         let has_archive = store.archive_interval().is_some();
-        // A single node that begins a timeline after a restart looks like a copy of its own disk, until it has waited
-        // for that copy's heartbeat.
-        wait_within(TWIN_WAIT, "recovery: the cluster stays its own rival", async || !store.has_rival()).await?;
         let written = self.write(self.leader()).await?;
         match (random.below(4), self.machines) {
             (0, _) if has_archive => self.remove_the_timeline(store).await?,
@@ -67,6 +65,41 @@ impl Exercises<'_> {
         }
         self.recover_without_the_end(store, random).await;
         Ok(())
+    }
+
+    /// Lets the clients move to this neighbour, while the main cluster may stay on. No recovery may lack their writes, and
+    /// after a promotion none may refuse.
+    pub async fn take_over_the_clients(&self, store: &Store, mut random: Random) -> Checked {
+        let written = self.write(self.leader()).await?;
+        let mut status = 0;
+        wait_until("archive: the neighbour's write never reaches the store", async || {
+            let Ok(answer) = self.client_of(self.leader()).post("/auto-backup", "", WAIT_MAX).await else {
+                return false;
+            };
+            status = answer.status;
+            self.reported_index(store.archive_interval().is_some()).await >= Some(written)
+        })
+        .await?;
+        let recovered = self.recover_newest(written, "recovery: beside another cluster", &mut random).await;
+        if let (200, Err(why)) = (status, recovered) {
+            return Err(format!("recovery: it is refused, although /auto-backup has succeeded: {why}"));
+        }
+        self.promote().await?;
+        let written = self.write(self.leader()).await?;
+        self.back_up("/auto-backup").await?;
+        let recovered = self.recover_newest(written, "recovery: after a promotion", &mut random).await;
+        recovered.map_err(|why| format!("recovery: it is refused after a promotion: {why}"))
+    }
+
+    async fn promote(&self) -> Checked {
+        self.back_up("/auto-backup?promote").await
+    }
+
+    async fn back_up(&self, path: &str) -> Checked {
+        wait_until(&format!("recovery: {path} keeps failing"), async || {
+            self.client_of(self.leader()).post(path, "", WAIT_MAX).await.is_ok_and(|answer| answer.status == 200)
+        })
+        .await
     }
 
     /// Returns the index up to which the leader says that the object store has all writes.
