@@ -95,7 +95,11 @@ impl Machine {
                 // wrong. The follower instead gets the leader's database, which comes with the digest.
                 let load = self.load.as_ref().filter(|load| load.id == commit.load_id);
                 let is_own = load.is_some_and(|load| load.spool.is_some() && load.content == LoadContent::Database);
-                if is_own && commit.unchanged_since.is_none() {
+                // A load that the damage has overtaken is no repair. The other nodes have captured the changes of the
+                // skipped writes, and this node gets them only with their database.
+                let is_overtaken =
+                    abandoned.lacks_writes && abandoned.last.is_some_and(|last| commit.load_id <= last.index);
+                if is_own && !is_overtaken && commit.unchanged_since.is_none() {
                     return false;
                 }
                 self.load.take_if(|load| load.id == commit.load_id);
@@ -131,5 +135,31 @@ impl Machine {
     /// See [`rqlite_db::database::Database::store_checksums`].
     pub fn store_checksums(&mut self) -> Result<(), Fault> {
         self.unless_faulted(|machine| machine.database.store_checksums())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::fixture::{entry, execute, machine};
+    use super::*;
+    use crate::convert::log_id;
+    use crate::load::{Load, Spool};
+    use rqlite_db::command::{LoadBegin, LoadCommit};
+    use rqlite_db::temporary::TemporaryFile;
+
+    #[test]
+    fn only_a_load_that_begins_after_the_damage_repairs_the_database() {
+        for (load_id, repairs) in [(1, false), (2, true)] {
+            let (mut machine, directory) = machine();
+            machine.apply(entry(1, execute("CREATE TABLE t(a)")), false).unwrap();
+            machine.abandon();
+            let disk = machine.world.disk.clone();
+            let spool = Spool { id: 1, file: TemporaryFile::new(disk.clone(), directory.path().join("spool")) };
+            let begin = LoadBegin { content: LoadContent::Database.into(), ..LoadBegin::default() };
+            machine.load = Some(Load::begin(&disk, load_id, &begin, Some(spool), directory.path().join("load")));
+            assert!(machine.leaves_out(log_id(1, 3), Some(&execute("INSERT INTO t VALUES(1)")), false));
+            let commit = Kind::LoadCommit(LoadCommit { load_id, ..LoadCommit::default() });
+            assert_eq!(machine.leaves_out(log_id(1, 4), Some(&commit), true), !repairs);
+        }
     }
 }
