@@ -165,6 +165,10 @@ impl Watch {
         self.now.entry(key).or_insert(since).elapsed()
     }
 
+    fn restart(&mut self, key: Watched) {
+        self.now.insert(key, Instant::now());
+    }
+
     fn end_pass(&mut self) {
         self.before = std::mem::take(&mut self.now);
     }
@@ -213,6 +217,13 @@ impl Collector {
         for mut surveyed in lines {
             if surveyed.is_tended {
                 self.move_roots(scope, &mut surveyed, &chosen, &mut pass).await;
+                // A restore can find a moved root until this pass ends. An earlier copy under its new name, which an
+                // interrupted pass has left, must not shorten its grace period.
+                for root in &surveyed.timeline.retired {
+                    if surveyed.moved.iter().any(|moved| moved.index == root.index) {
+                        self.watch.restart(Watched::Root(root.object.name.clone()));
+                    }
+                }
                 let is_due = |root: &mut Indexed| self.has_had_grace(scope, &root.object, &pass);
                 let due: Vec<Indexed> = surveyed.timeline.retired.extract_if(.., is_due).collect();
                 surveyed.due.extend(due);

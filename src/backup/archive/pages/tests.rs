@@ -185,6 +185,10 @@ impl Site {
     }
 
     async fn collect(&self, keep: Duration, tiers: Tiers) -> Result<(), Error> {
+        self.pass(&mut Collector::default(), keep, tiers, true).await
+    }
+
+    async fn pass(&self, collector: &mut Collector, keep: Duration, tiers: Tiers, removes: bool) -> Result<(), Error> {
         let line =
             Line { cluster: "cluster".into(), timeline: "line".into(), standing: Standing::Current, ..Line::default() };
         let manifest = &Manifest { lines: vec![line], ..Manifest::default() };
@@ -194,9 +198,8 @@ impl Site {
         let names = &Default::default();
         let scope =
             Scope { bucket, plain, archive: "h/", manifest, own: 0, tends_others: false, names, keep, tiers, now };
-        let mut collector = Collector::default();
         let pass = collector.retire(&scope, false).await?;
-        collector.remove(&scope, &pass).await.map(drop)
+        if removes { collector.remove(&scope, &pass).await.map(drop) } else { Ok(()) }
     }
 
     async fn download(&self, name: &str) -> Result<Vec<u8>, String> {
@@ -386,6 +389,30 @@ fn garbage_goes_when_nobody_can_need_it() {
         site.collect(keep, Tiers::default()).await.unwrap();
         assert_eq!(site.files("kept").len(), 1);
     });
+}
+
+#[test]
+fn the_grace_period_begins_when_a_root_is_no_longer_offered() {
+    // Only this kind of runtime can advance its clock.
+    let single = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    single.block_on(runtime::scope(1, async {
+        let mut site = Site::new(4, true);
+        site.resize(5);
+        for _ in 0..4 {
+            site.age(HOUR);
+            site.scatter(5);
+            site.back_up().await;
+        }
+        let mut collector = Collector::default();
+        site.pass(&mut collector, HOUR, Tiers::default(), false).await.unwrap();
+        let copies = site.files("retired");
+        assert!(!copies.is_empty());
+        tokio::time::pause();
+        tokio::time::advance(HOUR).await;
+        tokio::time::resume();
+        site.pass(&mut collector, HOUR, Tiers::default(), true).await.unwrap();
+        assert!(copies.iter().all(|copy| copy.exists()));
+    }));
 }
 
 #[test]
