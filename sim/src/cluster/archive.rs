@@ -290,7 +290,13 @@ fn draw_time(
 async fn prove(world: &World, shared: &Shared) -> Result<(), String> {
     let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.location;
     let mut log = |line: &str| shared.trace.line(format_args!("archive {line}"));
-    prove::prove(world, &location, Path::new("/proof"), &mut log).await.map_err(|error| error.to_string())
+    let mut attempt =
+        async || prove::prove(world, &location, Path::new("/proof"), &mut log).await.map_err(|error| error.to_string());
+    match attempt().await {
+        // Retention may retire a base backup between the listing and its download.
+        Err(why) if why.contains(".root.gz: 404") => attempt().await,
+        proved => proved,
+    }
 }
 
 /// Restores a recovery point, and checks the result. The index of its last entry must be in the range `wanted`.
