@@ -520,7 +520,7 @@ mod tests {
             assert_eq!(parsed(&file), parsed(&plain), "{key}");
             checked += 1;
         }
-        assert_eq!(checked, 18);
+        assert_eq!(checked, 19);
     }
 
     #[test]

@@ -22,6 +22,7 @@ pub(crate) mod history;
 pub(crate) mod record;
 pub(crate) mod recorder;
 pub(crate) mod rule;
+mod take_up;
 mod unrecorded;
 
 #[cfg(test)]

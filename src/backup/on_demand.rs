@@ -102,7 +102,7 @@ impl AutoBackups {
         let view = self.recorder.refresh().await.map_err(|why| lacking(&why))?;
         self.keeper.try_update().await;
         if let Some(why) = self.conflict().or(self.lost_store()) {
-            return Err(Obstacle::Contested(format!("the writes are uploaded, but {why}")));
+            return Err(Obstacle::Contested(why));
         }
         // The account may only write full backups, and can't read them. The successful upload is the only evidence.
         if !self.capabilities().may_read && self.archiver().is_none() {

@@ -15,7 +15,7 @@ use super::config;
 use super::failure::Failure;
 use super::identity::{CLUSTER, TIME};
 use super::lineage::record::Place;
-use super::lineage::recorder::{Recorder, View};
+use super::lineage::recorder::{Change, Recorder, View};
 use super::lineage::rule::Role;
 use rqlite_base::go;
 use rqlite_base::world::World;
@@ -171,26 +171,20 @@ impl Prefix {
             role: leader.role,
             ran_beside: record.ran_beside.contains(&cluster),
             is_written: leader.writes.last != leader.history.inherited.last,
-            may_adopt: adopt && !record.has_adopted,
+            may_adopt: adopt && record.may_adopt(leader),
         });
         if matches!(choice, Choice::Hold | Choice::Adopt) {
             watch.seen = None;
             watch.written = self.write(bucket, &cluster, condition, false).await?;
-            if choice == Choice::Adopt || record.has_adopted != adopt {
-                let noted = self
-                    .recorder
-                    .update(&|record, leader| {
-                        if choice == Choice::Adopt {
-                            tracing::warn!(
-                                "\"adopt\" is set, so this cluster sets the other clusters in the store aside"
-                            );
-                            record.promote(leader);
-                        }
-                        record.has_adopted = adopt;
-                        Ok(true)
-                    })
-                    .await;
-                noted?;
+            if record.clone().note_holder(leader, adopt) {
+                let note: Change<'_> = &|record, leader| {
+                    if choice == Choice::Adopt {
+                        tracing::warn!("\"adopt\" is set, so this cluster sets the other clusters in the store aside");
+                        record.promote(leader);
+                    }
+                    Ok(record.note_holder(leader, adopt))
+                };
+                self.recorder.update(note).await?;
             }
             choice = Choice::Hold;
         }

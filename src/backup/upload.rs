@@ -179,19 +179,20 @@ impl<'a> Upload<'a> {
             let Some(found) = found else { continue };
             self.has_read = true;
             let backup = FullBackup::new(name, &found);
-            let is_own =
-                |view: &View| backup.maker() == view.leader.cluster && view.leader.writes.contains(&backup.writes());
+            let is_own = |View { record, leader }: &View| {
+                let has_line = matches!(record.own_line(leader, &place), Ok(Some(_)));
+                has_line && backup.maker() == leader.cluster && leader.writes.contains(&backup.writes())
+            };
             if !is_own(&view) {
                 backups.recorder.look_again();
                 view = backups.recorder.refresh().await?;
             }
             let mut lines = view.record.lines.iter().filter(|line| line.place == place && line.status == Status::Open);
-            let is_needed = !view.leader.writes.contains(&backup.writes()) && lines.any(|line| backup.belongs_to(line));
-            return Ok((!is_needed).then(|| Target {
-                place,
-                is_own: is_own(&view),
-                newest: Some((backup.clone(), found)),
-            }));
+            let lacks = |writes| !view.leader.writes.contains(&writes);
+            let is_needed = lacks(backup.writes())
+                && lines.any(|line| backup.belongs_to(line) && lacks(line.history.at(backup.entry())));
+            let is_own = is_own(&view);
+            return Ok((!is_needed).then_some(Target { place, is_own, newest: Some((backup, found)) }));
         }
         Ok(Some(Target { place, newest: None, is_own: false }))
     }

@@ -19,7 +19,7 @@ fn with_id(cluster: &Cluster, id: usize) -> Node {
     node(&directory, id)
 }
 
-fn copy(from: &Path, to: &Path) {
+pub fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
 }
 

@@ -7,8 +7,8 @@
 //! - One cluster is lost, and another cluster continues its backups. Then the lost cluster comes back.
 //! - A cluster of three nodes starts from a backup or a recovery point, while its leaders are killed one after the
 //!   other.
-//! - Somebody starts a node from a copy of another node's disk. Both clusters have the same id, so only the original
-//!   makes backups, and the copy reports why it makes none. But each has its own timeline in the log archive.
+//! - Somebody starts a node from a copy of another node's disk. Both clusters have the same id, but each gets its own
+//!   timeline in the log archive, and both report the conflict until one is promoted.
 //!
 //! Clocks are a year ahead or behind, requests fail, and some accounts may not read. `SEEDS=0..300` plays that range of
 //! seeds, and `SEEDS=7..8` plays only one seed. For a single seed, `TRACE=FILE` writes all its events.
@@ -16,7 +16,8 @@
 use std::time::Duration;
 
 use bucket::Outcome;
-use serde_json::json;
+use serde_json::{Value, json};
+use sim::clients::http::Client;
 use sim::random::Random;
 use tokio::time::sleep;
 
@@ -69,15 +70,21 @@ async fn share_a_store(scene: Scene) {
     let begin = async |name: &str, may_read, wrong_ms| {
         scene.start(name, scene.settings(may_read, NAME, &settings), BACKUP, wrong_ms).await
     };
-    let begin_from = async |name: &str, original: &Node, wrong_ms| {
+    let begin_from = async |name: &str, original: &Node, settings: &Value, wrong_ms| {
         let flags = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
-        let mut cluster = scene.start(name, scene.settings(true, NAME, &settings), flags, wrong_ms).await;
+        let mut cluster = scene.start(name, scene.settings(true, NAME, settings), flags, wrong_ms).await;
         cluster.rows.clone_from(&original.rows);
         cluster.write().await;
         cluster
     };
+    let choosing = |own_prefix: &str| {
+        let mut settings = settings.clone();
+        settings["cluster"] = json!(own_prefix.rsplit('.').next());
+        settings
+    };
     let check = async |cluster: &mut Node, prefix: &str| {
         assert_eq!(cluster.wait_for_backup().await, prefix, "the backups of {} are elsewhere", cluster.name());
+        let settings = if prefix == NAME { choosing(&cluster.own_prefix().await) } else { settings.clone() };
         assert_eq!(scene.restored(prefix, &settings).await, cluster.rows, "restored from {prefix}");
     };
 
@@ -85,7 +92,7 @@ async fn share_a_store(scene: Scene) {
     first.write().await;
     check(&mut first, NAME).await;
 
-    let mut copy = begin_from("copy", &first, -wrong_ms).await;
+    let mut copy = begin_from("copy", &first, &settings, -wrong_ms).await;
     let mut unrelated = begin("unrelated", true, 0).await;
     unrelated.write().await;
     first.write().await;
@@ -111,17 +118,22 @@ async fn share_a_store(scene: Scene) {
 
     first.lose().await;
     if !seed.is_multiple_of(4) {
-        // An operator can remove the heartbeat so that the successor makes its first backup at once. Otherwise the
-        // successor waits for five minutes.
+        // An operator can remove the heartbeat so that the successor gets the name at once. Otherwise that takes five
+        // minutes.
         scene.remove_heartbeat();
     }
-    let mut successor = begin_from("successor", &first, -wrong_ms).await;
+    let mut successor = begin_from("successor", &first, &choosing(&first_prefix), -wrong_ms).await;
+    while successor.wait_for_backup().await != NAME {
+        sleep(Duration::from_secs(10)).await;
+    }
+    assert_eq!(scene.restored(NAME, &settings).await, successor.rows, "the choice has set the others aside");
     check(&mut successor, NAME).await;
     // The last backup of the lost cluster still exists: either as a copy, or among the timestamped backups.
     let mut wanted = settings.clone();
     let mut prefix = &*first_prefix;
     if seed % 2 == 1 {
-        wanted["cluster"] = json!(first_prefix.rsplit('.').next());
+        wanted = choosing(&first_prefix);
+        wanted["at"] = json!("backup");
         prefix = NAME;
     }
     assert_eq!(scene.restored(prefix, &wanted).await, first.rows, "restored from {prefix}");
@@ -227,8 +239,17 @@ fn copies_of_a_disk_have_timelines_of_their_own() {
                 assert_eq!(scene.restored(NAME, &json!({"at": point})).await, cluster.rows, "restored {point}");
             }
         }
-        original.wait_for_backup().await;
+        for cluster in [&mut original, &mut copy] {
+            cluster.wait_for_backup().await;
+            assert_eq!(cluster.status("auto_backups.standing").await, "conflict");
+        }
+        let promote = async |client: &mut Client| {
+            let answer = client.post("/auto-backup?promote", "", Duration::from_secs(60)).await.ok()?;
+            (answer.status == 200).then_some(())
+        };
+        original.wait_for("the promotion", promote).await;
+        copy.write().await;
+        copy.wait_for_archive().await;
         assert_eq!(scene.restored(NAME, &json!({})).await, original.rows);
-        copy.wait_for_error("runs from a copy of the other's disk").await;
     });
 }

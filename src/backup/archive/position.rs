@@ -10,6 +10,7 @@ use super::archiver::{ArchiveMemory, Archiver, TimelineCursor, place_of};
 use super::timelines::{self, Indexed, SegmentReader, Timeline};
 use crate::failure::Failure;
 use crate::fetch;
+use crate::lineage::recorder::Change;
 use crate::recovery::tail::TimelineEnd;
 use rqlite_objects::{Bucket, Error, ListedObject};
 use rqlite_store::archive::{ArchiveProgress, BaseBackup};
@@ -179,7 +180,15 @@ impl Archiver {
         at.next = last.index + 1;
         at.time = last.time().unwrap_or(at.time);
         let ours = self.store.archive().archived(last.index, last.index).await.next().await;
-        Ok(ours.is_some_and(|ours| ours.is_ok_and(|ours| ours == last)))
+        let Some(Ok(ours)) = ours else { return Ok(false) };
+        if ours != last {
+            let place = place_of(&at.timeline)?;
+            let disown: Change<'_> = &|record, leader| {
+                Ok(record.position(&leader.cluster, &place).is_some_and(|at| record.lines[at].disown()))
+            };
+            self.recorder.update(disown).await?;
+        }
+        Ok(ours == last)
     }
 }
 

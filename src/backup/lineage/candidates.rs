@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use super::evidence::Evidence;
 use super::history::Writes;
-use super::record::Line;
+use super::record::{Line, Place};
 use super::rule::{Verdict, decide};
 use crate::archive::timelines::{Indexed, SegmentReader};
 use crate::fetch::Error;
@@ -86,7 +86,7 @@ impl Evidence {
             }
         } else if let Some(backup) = self.backup_of(line) {
             if by_point {
-                candidate.setting = format!("\"at\": \"backup\", and {} as the name in \"sub\"", backup.name);
+                candidate.setting = format!("\"at\": \"backup\", and {}", setting_for(line, &backup.name, others));
             }
             if let Some(time) = backup.labels.as_ref().and_then(identity::time) {
                 candidate.last_write = format!("by {}", rfc3339(Some(time)));
@@ -113,6 +113,19 @@ impl Evidence {
             text += &format!("\n  {}", self.describe(bucket, line, &others, false).await);
         }
         text
+    }
+}
+
+/// Returns the setting that selects the full backup `name` of `line`, even after one of the `others` has taken its place.
+fn setting_for(line: &Line, name: &str, others: &[Writes]) -> String {
+    let cluster = &line.cluster;
+    let shares_id = others.iter().any(|other| other.reach.last().is_some_and(|mark| *mark.run == **cluster));
+    if line.place != Place::Backups || line.backups.iter().any(|stamp| !stamp.is_empty()) {
+        format!("{name} as the name in \"sub\"")
+    } else if shares_id || full_backup::is_foreign(line) {
+        format!("{name} as the name in \"sub\" (after a promotion, its copy, which the leader's log names)")
+    } else {
+        format!("\"cluster\": \"{cluster}\"")
     }
 }
 

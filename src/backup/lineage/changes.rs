@@ -75,12 +75,15 @@ impl Record {
         let (own_term, term) = (leader.history.known.term, line.history.known.term);
         // Segments don't say who has written them. The terms in a timeline must therefore tell its writers apart.
         let is_next_writer = own_term > term || line.writer == leader.process || term == 0;
-        if leader.writes.contains(&line.announced()) && (is_next_writer || line.timeline().is_none()) {
-            Ok(Some(at))
-        } else if line.timeline().is_none() && line.status == Status::SetAside && leader.role != Role::SetAside {
-            Ok(None)
-        } else {
-            Err(Forked)
+        let has_writes = leader.writes.contains(&line.announced());
+        match line.place {
+            Place::Timeline(_) if has_writes && is_next_writer => Ok(Some(at)),
+            Place::Timeline(_) => Err(Forked),
+            // Another copy of the disk has got further without a write. This log can't explain its entries.
+            _ if has_writes && own_term > 0 && line.reached > Some(leader.history.known) => Ok(None),
+            _ if has_writes => Ok(Some(at)),
+            _ if line.status == Status::SetAside && leader.role != Role::SetAside => Ok(None),
+            _ => Err(Forked),
         }
     }
 
@@ -101,7 +104,9 @@ impl Record {
 
     /// Adds a line, and returns its position.
     fn begin(&mut self, leader: &Leader, place: &Place) -> usize {
-        if self.lines_of(&leader.cluster).next().is_none() {
+        // A promotion since the recovery is the later decision.
+        let is_overruled = leader.origin.chosen.as_ref().is_some_and(|chosen| self.is_set_aside(chosen));
+        if self.lines_of(&leader.cluster).next().is_none() && !is_overruled {
             let passed_over = self.lines.iter_mut().filter(|line| leader.origin.passed_over.contains(&line.cluster));
             passed_over.for_each(|line| line.status = Status::SetAside);
         }
@@ -181,8 +186,26 @@ impl Record {
         Ok(true)
     }
 
+    /// Whether `adopt` in the settings of `leader` is a new decision. Like `cluster`, it is stale once there is a successor.
+    pub(crate) fn may_adopt(&self, leader: &Leader) -> bool {
+        let is_successor = |line: &Line| line.history.inherited.of_run(&leader.history.log).is_some();
+        let is_leftover = self.has_adopted || self.adopters.contains(&leader.cluster);
+        !is_leftover && !self.beyond(&leader.writes).into_iter().any(is_successor)
+    }
+
+    /// Notes that `leader` makes the full backups, with or without `adopt`.
+    pub(crate) fn note_holder(&mut self, leader: &Leader, adopt: bool) -> bool {
+        let cluster = &leader.cluster;
+        let is_new = if adopt { self.adopters.insert(cluster.clone()) } else { self.adopters.remove(cluster) };
+        std::mem::replace(&mut self.has_adopted, adopt) != adopt || is_new
+    }
+
     /// Makes `leader` the cluster that recoveries take.
     pub(crate) fn promote(&mut self, leader: &Leader) {
+        // Without a line, the cluster would take this store for an unknown one again.
+        if self.lines_of(&leader.cluster).next().is_none() {
+            self.begin(leader, &Place::Backups);
+        }
         for line in &mut self.lines {
             let is_own = line.cluster == leader.cluster && leader.writes.contains(&line.announced());
             line.status = if is_own { Status::Open } else { Status::SetAside };

@@ -23,6 +23,8 @@ pub(crate) struct Record {
     /// Whether the cluster that has last made the full backups had `adopt` set. For the next cluster, that setting is
     /// then a leftover, and no decision.
     pub has_adopted: bool,
+    /// The clusters whose own `adopt` is a leftover, because they have made the full backups with it.
+    pub adopters: BTreeSet<ClusterId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -89,6 +91,16 @@ impl Line {
 
     pub(crate) fn timeline(&self) -> Option<&TimelineId> {
         if let Place::Timeline(timeline) = &self.place { Some(timeline) } else { None }
+    }
+
+    /// Notes that this line isn't from the log of the node that runs now, so that their indexes are never compared. A
+    /// recorded line needs no such note, because its runs show that. Returns whether anything has changed.
+    pub(crate) fn disown(&mut self) -> bool {
+        let is_due = self.writer.is_empty() && *self.history.log == *self.cluster;
+        if is_due {
+            self.history.log = RunId::parse(&format!("{}other", self.cluster)).expect("these are letters and digits");
+        }
+        is_due
     }
 
     /// Returns the writes that were uploaded, even if their objects are lost.

@@ -11,16 +11,14 @@ use tokio::time::Instant;
 
 use super::changes::{Forked, Leader};
 use super::evidence::Evidence;
-use super::record::{Place, Record, Status};
+use super::record::{Place, Record};
 use super::rule::Role;
 use crate::config;
 use crate::document::{self, ATTEMPTS_MAX, Document, FORBIDDEN_PAUSE};
 use crate::duties::{PublisherStatus, QUORUM_TIMEOUT};
 use crate::failure::Failure;
-use crate::recovery::full_backup;
 use rqlite_objects::{Bucket, Condition, Error, Http};
 use rqlite_store::Store;
-use rqlite_store::archive::Descent;
 use rqlite_store::points::EntryId;
 
 /// Changes the record, and returns whether it has to be stored.
@@ -147,7 +145,7 @@ impl Recorder {
     async fn attempt(&self, source: &mut Source, reads: bool, change: Change<'_>) -> Result<Arc<View>, Failure> {
         let location = &self.settings.location;
         let archive = self.store.archive();
-        let descent = archive.descent().await.ok_or(Failure::Early)?;
+        archive.descent().await.ok_or(Failure::Early)?;
         let bucket = location.open(&self.http)?;
         let is_kept = source.forbidden_at.is_none_or(|at| at.elapsed() >= FORBIDDEN_PAUSE)
             && self.health.lock().capabilities.is_none_or(|found| found.may_read);
@@ -159,7 +157,9 @@ impl Recorder {
             // A deposed leader would take the writes of its successor for those of a rival.
             archive.archive_progress(QUORUM_TIMEOUT).await?;
             source.version = evidence.version.clone().or(version);
-            (source.record, source.is_due) = self.take_up(evidence, &descent);
+            let descent = archive.descent().await.ok_or(Failure::Early)?;
+            (source.record, source.is_due) =
+                evidence.take_up(&descent, &source.record, &self.settings, self.is_restore_source);
             source.term = term;
         }
         let descent = archive.descent().await.ok_or(Failure::Early)?;
@@ -203,35 +203,5 @@ impl Recorder {
             Err(Error::Forbidden(_)) if source.version.is_none() => Ok(None),
             found => Ok(found?.map(|found| found.version)),
         }
-    }
-
-    /// Returns the record with which this leader goes on, and whether it has to be stored.
-    fn take_up(&self, evidence: Evidence, descent: &Descent) -> (Record, bool) {
-        let own = evidence.record.lines.iter().enumerate().filter(|(_, line)| line.cluster == descent.cluster);
-        let is_known = own.into_iter().any(|(at, line)| at < evidence.recorded || line.found.is_some());
-        let has_vanished =
-            !is_known && evidence.unread.is_none() && descent.backup_location == self.settings.location.to_string();
-        // The first cluster in rqlite's place takes over from it, unless it was to start from its backup. In that case
-        // its origin says whether it has that backup.
-        let index_label = self.settings.location.index_label();
-        let follows_rqlite = evidence.record.lines.iter().all(|line| {
-            let labels = evidence.backup_of(line).and_then(|backup| backup.labels.as_ref());
-            let has_time = line.backups.iter().any(|stamp| !stamp.is_empty());
-            full_backup::is_foreign(line) && (has_time || labels.is_some_and(|labels| labels.contains_key(index_label)))
-        });
-        let has_failed_to_restore = self.is_restore_source && descent.origin.is_empty();
-        let Evidence { mut record, recorded, manifest, .. } = evidence;
-        if follows_rqlite && !has_failed_to_restore && descent.origin.marks.is_empty() {
-            record.lines.iter_mut().for_each(|line| line.status = Status::SetAside);
-        }
-        if has_vanished {
-            record.began_anew.insert(descent.cluster.clone());
-        }
-        let is_due = has_vanished || record.lines.len() > recorded;
-        // Retention has removed what the manifest no longer has.
-        if !is_due && !manifest.lines.is_empty() {
-            record.lines.retain(|line| line.status != Status::Closed || manifest.line_for(line).is_some());
-        }
-        (record, is_due)
     }
 }

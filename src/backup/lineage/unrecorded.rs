@@ -30,7 +30,9 @@ impl Evidence {
         }
         let known = self.record.lines.len();
         let newest = self.record.lines.iter().rfind(|line| line.place == Place::Backups && line.reached.is_some());
-        let stamp = newest.and_then(|line| line.backups.first()).cloned();
+        // A copy may have only backups from before the recorded one.
+        let stamp =
+            newest.filter(|line| line.found.is_some() || !settings.copy).and_then(|line| line.backups.first()).cloned();
         for backup in full_backup::since(bucket, settings, stamp.as_deref(), !heartbeat.is_empty()).await? {
             self.account_for(name, backup.with_recorded_labels(&self.manifest));
         }

@@ -288,7 +288,9 @@ impl Keeper {
             self.recorder.look_again();
         }
         let view = self.recorder.refresh().await?;
-        if source.manifest.is_none() {
+        // What this process remembers of a store that has vanished isn't true of the new one.
+        let is_new_store = source.version.is_none() && view.record.began_anew.contains(&view.leader.cluster);
+        if source.manifest.is_none() || is_new_store {
             source.manifest.insert(Manifest::default()).complete(&view.record);
         }
         // This confirms the leadership after the manifest was read. A deposed leader's write therefore either comes

@@ -5,9 +5,10 @@ use sha2::{Digest, Sha256};
 
 use crate::catalogue::Catalogue;
 use crate::config::Restore;
+use crate::document;
 use crate::error::RestoreError;
 use crate::lineage::history::Writes;
-use crate::lineage::record::{Line, Place};
+use crate::lineage::record::{Line, Place, Record};
 use crate::manifest::{BackupRecord, Manifest};
 use crate::{embedded, identity};
 use rqlite_objects::{Bucket, Error, Labels, Location, ObjectInfo, TIME_DIGITS, has_time, split};
@@ -76,7 +77,10 @@ impl FullBackup {
 
     /// Whether the history of `line` has led to this backup, as far as that is recorded.
     pub(crate) fn belongs_to(&self, line: &Line) -> bool {
-        let is_explained = line.writer.is_empty() || line.history.at(self.entry()).contains(&self.writes());
+        let (recorded, own) = (line.history.at(self.entry()), self.writes());
+        let last_run = line.history.runs.iter().rfind(|run| recorded.of_run(&run.id).is_some());
+        let has_run = last_run.is_none_or(|run| own.of_run(&run.id).is_some());
+        let is_explained = line.writer.is_empty() || recorded.contains(&own) && has_run;
         self.labels.is_some() && self.maker() == line.cluster && is_explained
     }
 
@@ -216,6 +220,19 @@ async fn timed(
 ) -> Result<Option<FullBackup>, RestoreError> {
     let mut catalogue = Catalogue::default();
     let unreadable = catalogue.complete_readable(bucket, location.name()).await?;
+    // The listing may lag behind the record.
+    let record = match document::read::<Record>(bucket, location.name()).await {
+        Err(error) if error.affects_one_object() => None,
+        read => read?,
+    };
+    for line in record.iter().flat_map(|record| record.content.open()).filter(|line| line.place == Place::Backups) {
+        for stamp in line.backups.iter().filter(|stamp| !stamp.is_empty()) {
+            let found = head(bucket, &stamped(location.name(), stamp)).await?;
+            if let Some(FullBackup { name, labels: Some(labels), .. }) = found {
+                catalogue.add(name, &labels);
+            }
+        }
+    }
     let newest = if cluster.is_empty() { catalogue.newest()? } else { catalogue.newest_of(cluster) };
     // If the account may not read a backup, only its name shows whether it is older.
     if let Some(name) = unreadable.filter(|name| Some(name.as_str()) > newest) {

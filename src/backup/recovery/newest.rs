@@ -4,11 +4,12 @@ use super::full_backup::{self, FullBackup};
 use super::tail::TimelineEnd;
 use crate::archive::timelines;
 use crate::config::Restore;
+use crate::document::Document;
 use crate::error::RestoreError;
 use crate::identity::{self, Origin};
 use crate::lineage::evidence::Evidence;
 use crate::lineage::history::Writes;
-use crate::lineage::record::{Line, Status};
+use crate::lineage::record::{Line, Record, Status};
 use crate::lineage::rule::{Verdict, decide};
 use crate::target::RecoverySource;
 use rqlite_objects::Bucket;
@@ -148,9 +149,12 @@ impl Evidence {
                 ));
             }
         }
-        if let Some(why) = &self.unread
-            && self.has_archive
-        {
+        // Only releases that keep a record give their backups this label.
+        let has_lost_record = self.version.is_none()
+            && self.manifest.backups.values().any(|backup| identity::written(&backup.labels).is_some());
+        if has_lost_record || self.has_archive && self.unread.is_some() {
+            let missing = format!("{} is missing", Record::name(settings.location.name()));
+            let why = self.unread.as_ref().map_or(missing, ToString::to_string);
             warnings.push(format!("{why}; without it, the newest state is inferred from the other objects"));
         }
         if let Some(FullBackup { name, .. }) = &self.hidden_backup

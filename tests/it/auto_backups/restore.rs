@@ -120,7 +120,8 @@ fn s33_a_cluster_without_its_backup_doesn_t_begin_unless_it_may() {
     node.start();
     node.execute("CREATE TABLE t(a)");
     // A backup that couldn't be restored must never be replaced.
-    node.wait_until(|node| status(node)["last_error"].as_str().unwrap().contains("that backup is not replaced"));
+    node.wait_until(|node| status(node)["name"].as_str().is_some_and(|name| name.starts_with(&format!("{NAME}."))));
+    assert!(node.post("/auto-backup", "").text().contains("a recovery would refuse"));
     assert_eq!(store.objects.versions("backups", NAME).len(), 1);
 }
 
@@ -231,7 +232,7 @@ fn a_cluster_that_begins_with_a_backup_of_rqlite_goes_on_backing_up() {
     node.execute("CREATE TABLE t(a)");
     let backup = wait_for_backup(&node, &store);
     node.kill();
-    remove_heartbeats(&store);
+    store.objects.names().iter().for_each(|(bucket, key)| store.objects.remove(bucket, key));
     let rqlite = [("x-rqlite-auto-backup-id".to_string(), "7".to_string())];
     store.objects.put("backups", NAME, backup.body, rqlite.into());
 

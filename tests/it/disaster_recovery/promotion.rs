@@ -7,6 +7,7 @@ use serde_json::json;
 use super::{BUCKET, NAME, Site, cluster_id, insert, rows};
 use crate::archive::wait_for_archive;
 
+const RECORD: &str = "db.gz.owner/lineage.json";
 const BOTH: &[&str] = &["-auto-restore", "-auto-backup"];
 
 #[track_caller]
@@ -81,6 +82,67 @@ fn adopt_counts_once() {
         node.stop();
         assert_eq!(site.latest().ok(), (status == 200).then(|| vec![7]));
     }
+}
+
+#[test]
+fn adopt_that_was_left_in_the_file_spares_a_successor() {
+    let site = Site::new();
+    site.production(&[2]).stop();
+    let mut old = site.node(BOTH, json!({"adopt": true}));
+    let mut new = site.node(BOTH, json!({}));
+    for (node, row) in [(&mut old, 3), (&mut new, 4)] {
+        node.start();
+        insert(node, &[row]);
+        assert_eq!(node.post("/auto-backup?full", "").status, 200);
+        node.stop();
+    }
+    old.start();
+    assert_eq!(old.post("/auto-backup?full", "").status, 503);
+    assert_eq!(site.latest(), Ok(vec![1, 2, 3, 4]));
+}
+
+#[test]
+fn a_promotion_overrules_an_earlier_choice() {
+    let site = Site::new();
+    let [old, new] = conflict(&site);
+    let mut copy = site.node(&["-auto-restore"], json!({"cluster": cluster_id(&old)}));
+    copy.start();
+    copy.stop();
+    assert_eq!(new.post("/auto-backup?promote", "").status, 200);
+    copy.set_flags(&["-auto-backup", &site.settings(json!({}))]);
+    copy.start();
+    assert_eq!(copy.post("/auto-backup", "").status, 503);
+    assert!(site.latest().unwrap_err().contains("several clusters"));
+}
+
+#[test]
+fn a_running_leader_keeps_its_promotion_if_the_record_is_lost() {
+    let site = Site::new();
+    let production = site.production(&[2]);
+    insert(&site.start(BOTH), &[-1]);
+    assert_eq!(production.post("/auto-backup?promote", "").status, 200);
+    site.store.objects.remove(BUCKET, RECORD);
+    assert_eq!(production.post("/auto-backup", "").status, 200);
+    assert_eq!(site.latest(), Ok(vec![1, 2]));
+}
+
+#[test]
+fn an_old_disk_is_noticed_without_the_record() {
+    let site = Site::new();
+    let mut node = site.production(&[2]);
+    node.stop();
+    let mut old = site.node(&["-auto-backup"], json!({}));
+    crate::identity::copy(&node.data_dir, &old.data_dir);
+    node.start();
+    insert(&node, &[3]);
+    assert_eq!(node.post("/auto-backup?full", "").status, 200);
+    node.kill();
+    site.store.objects.remove(BUCKET, RECORD);
+    let (passes, said) = site.run("-drill", json!({}), &[]);
+    assert!(!passes && said.contains("lineage.json is missing"), "{said}");
+    old.start();
+    insert(&old, &Vec::from_iter(-9..0));
+    assert!(site.latest().unwrap_err().contains("several clusters"));
 }
 
 #[test]

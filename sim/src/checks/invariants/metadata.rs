@@ -33,6 +33,8 @@ impl Metadata {
             last_change,
             loaded_sha256,
             digest,
+            runs,
+            began_with,
             ..
         } = applied;
         // A node that was recovered with an empty log has no last entry to record, but it has members without an entry.
@@ -44,7 +46,8 @@ impl Metadata {
             others: format!(
                 "foreign keys {foreign_keys} (default {foreign_keys_default}, streams {stream_foreign_keys}), next \
                  auto-vacuum {next_auto_vacuum:?}, SQLite {fingerprint}, cluster {cluster_id}, last \
-                 change {last_change:?}, loaded {loaded_sha256}, load {open_load:?}, digest {digest:02x?}"
+                 change {last_change:?}, loaded {loaded_sha256}, load {open_load:?}, digest {digest:02x?}, {runs:?}, \
+                 began with {began_with}"
             ),
         }
     }

@@ -63,7 +63,8 @@ impl Store {
             self.objects.get(BUCKET, name).is_some_and(|now| now.etag == object.etag)
         };
         let kept = uploads::newest(&backups, 1 + usize::from(self.storage.is_timestamped)).iter().all(is_kept);
-        if options.origin == Origin::Store && !is_neighbour && !self.storage.is_timestamped && !self.has_copy(shared) {
+        let has_replaced = backups.iter().any(|(name, _)| name == NAME);
+        if options.origin == Origin::Store && !is_neighbour && has_replaced && !self.has_copy(shared) {
             shared
                 .history()
                 .record_violation("uploads: the backup of the lost cluster was replaced without a copy".into());

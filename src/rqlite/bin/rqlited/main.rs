@@ -216,7 +216,8 @@ async fn run(world: rqlite::world::World, config: Config, stopped: watch::Receiv
 }
 
 fn failed(error: &dyn std::error::Error) -> ExitCode {
-    tracing::error!("{error}");
+    // The log escapes line breaks, which would make a list of candidates hard to read.
+    error.to_string().lines().for_each(|line| tracing::error!("{line}"));
     ExitCode::FAILURE
 }
 

@@ -1,0 +1,72 @@
+//! Adds to the evidence what only a running cluster knows about itself.
+
+use super::changes::Leader;
+use super::evidence::Evidence;
+use super::record::{Line, Place, Record, Status};
+use crate::recovery::full_backup;
+use crate::{config, identity};
+use rqlite_store::archive::Descent;
+
+impl Evidence {
+    /// Returns the record with which a leader of this `descent` goes on, and whether it has to be stored. `previous` is the
+    /// record that it has had so far. `is_restore_source` says that it was to start from this location.
+    pub(super) fn take_up(
+        &self,
+        descent: &Descent,
+        previous: &Record,
+        settings: &config::Backup,
+        is_restore_source: bool,
+    ) -> (Record, bool) {
+        let cluster = &descent.cluster;
+        let leader = self.record.leader(descent, "");
+        let mut record = self.record.clone();
+        // The first cluster in rqlite's place takes over from it, unless it was to start from its backup. In that case
+        // its origin says whether it has that backup.
+        let has_failed_to_restore = is_restore_source && descent.origin.is_empty();
+        let replaces_all = self.is_of_rqlite(settings) && !has_failed_to_restore && descent.origin.marks.is_empty();
+        let mut is_known = false;
+        for (at, line) in record.lines.iter_mut().enumerate() {
+            if line.cluster == *cluster {
+                is_known |= at < self.recorded || line.found.is_some();
+                if self.is_of_other_log(line, descent, &leader) {
+                    line.disown();
+                }
+                if settings.adopt && line.writer.is_empty() && line.place == Place::Backups {
+                    record.adopters.insert(cluster.clone());
+                }
+            }
+            if replaces_all || self.version.is_none() && previous.is_set_aside(&line.cluster) {
+                line.status = Status::SetAside;
+            }
+        }
+        if !is_known && self.unread.is_none() && descent.backup_location == settings.location.to_string() {
+            record.began_anew.insert(cluster.clone());
+        }
+        let is_due = record != self.record || record.lines.len() > self.recorded;
+        // Retention has removed what the manifest no longer has.
+        if !is_due && !self.manifest.lines.is_empty() {
+            record.lines.retain(|line| line.status != Status::Closed || self.manifest.line_for(line).is_some());
+        }
+        (record, is_due)
+    }
+
+    /// Whether the location has nothing but backups of rqlite.
+    fn is_of_rqlite(&self, settings: &config::Backup) -> bool {
+        self.record.lines.iter().all(|line| {
+            let labels = self.backup_of(line).and_then(|backup| backup.labels.as_ref());
+            let has_index = labels.is_some_and(|labels| labels.contains_key(settings.location.index_label()));
+            full_backup::is_foreign(line) && (has_index || line.backups.iter().any(|stamp| !stamp.is_empty()))
+        })
+    }
+
+    /// Whether `line` has an entry that the `leader` can't have had, because it runs from an old copy of a disk.
+    fn is_of_other_log(&self, line: &Line, descent: &Descent, leader: &Leader) -> bool {
+        let applied = descent.applied;
+        let unnamed = leader.history.runs.first().filter(|run| run.id == leader.history.log);
+        line.reached.is_some_and(|reached| reached.index > applied.index || reached.term > applied.term)
+            || self.backup_of(line).is_some_and(|backup| match backup.labels.as_ref().and_then(identity::written) {
+                Some(_) => !leader.writes.contains(&backup.writes()),
+                None => unnamed.is_some_and(|run| backup.entry().index > run.end),
+            })
+    }
+}
