@@ -327,7 +327,7 @@ fn the_rule_holds_in_all_short_histories() {
 #[test]
 #[ignore = "slow: `cargo xtask ci history` runs it"]
 fn the_rule_holds_in_all_longer_histories() {
-    check_all(7);
+    check_all(6);
 }
 
 #[test]

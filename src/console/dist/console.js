@@ -160,11 +160,13 @@ problem ends with the first success.</p>
 <p>Retention has failed, so the store grows. The message has the store&#39;s error. Give the account the right to delete objects, or remove <code>keep</code> from the
 settings if something else cleans up. An object lock refuses deletions until it ends. The leader tries again every minute.</p>
 <h3 id="help-a-recovery-wouldnt-take-this-cluster" tabindex="-1">A recovery wouldn&#39;t take this cluster</h3>
-<p>This cluster has run beside another one with the same backup settings, and that one has stopped. This cluster&#39;s backups go on, but a recovery would ask
-which of the two to take. If this one is production now, make it the current one <small>(docs/guide/disaster-recovery.md#move-to-a-new-cluster)</small>. If it is a test copy, give it
-another <code>path</code>.</p>
-<p>The same problem appears if this cluster has come back after another one was started from the store to replace it. Stop the one that isn&#39;t production. If
-this one stays, the problem ends about two minutes later, once a client has written to it.</p>
+<p>The store has writes that this cluster lacks, or another cluster was promoted. This cluster&#39;s backups go on, but a recovery would take the other
+cluster, or ask. If this one is production, promote it <small>(docs/guide/disaster-recovery.md#promote-a-cluster)</small>. Otherwise stop it, or run it without
+<code>-auto-backup</code>, and promote production.</p>
+<h3 id="help-the-store-has-vanished" tabindex="-1">The store has vanished</h3>
+<p>This cluster has had backups in this location, and all of them are gone: a volume isn&#39;t mounted, or somebody has emptied the bucket. The leader
+has begun a new store there, which may lie on the node&#39;s own disk. Mount the volume, and the problem ends. If the old backups are gone for good,
+promote <small>(docs/guide/disaster-recovery.md#promote-a-cluster)</small> the cluster to accept the new store.</p>
 <h3 id="help-the-log-archive-has-a-gap" tabindex="-1">The log archive has a gap</h3>
 <p>Objects were removed or damaged <small>(docs/guide/point-in-time-recovery.md#if-objects-are-removed)</small>; <code>/status?key=auto_backups.history.gaps</code> names them. The leader has made a
 new base backup, so only the recovery points in the gap are lost. Check the lifecycle rules of the bucket.</p>
