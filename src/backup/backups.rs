@@ -19,9 +19,10 @@ use super::duties::{PublisherStatus, QUORUM_TIMEOUT};
 use super::examine::{Enforcement, Finding, check_rules, conditions, object_settings};
 use super::failure::Failure;
 use super::lineage::record::Place;
-use super::lineage::recorder::Recorder;
+use super::lineage::recorder::{Recorder, View};
 use super::manifest::keeper::Keeper;
 use super::manifest::{BackupRecord, Standing};
+use super::pace::Pace;
 use super::prefix::{self, Choice, Prefix};
 use super::publish::{Capabilities, capabilities, may_read};
 use super::publisher::{Context, Job};
@@ -34,7 +35,7 @@ use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
 use rqlite_db::temporary::TemporaryFile;
 use rqlite_objects::bandwidth::Bandwidth;
-use rqlite_objects::{Bucket, Error, Http, remove_unless_locked};
+use rqlite_objects::{Bucket, Error, Http, has_time, remove_unless_locked, split};
 use rqlite_store::{self as store, Store};
 
 /// Minimum time for which a large transfer retries while the object store is unavailable, however short the interval
@@ -43,6 +44,9 @@ const RETRY_LIMIT_MIN: Duration = Duration::from_secs(60);
 
 /// Maximum time for which a stopping node waits for the release of its heartbeat.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// After this long without a write, the record is only read with the manifest, and no longer before each heartbeat.
+const QUIET_AFTER: Duration = Duration::from_secs(3600);
 
 /// Pause after an examination of the object store has failed.
 const EXAMINATION_PAUSE: Duration = Duration::from_secs(600);
@@ -86,26 +90,35 @@ impl AutoBackups {
         }
     }
 
-    /// See [`Prefix::beat`].
+    /// Reads the record, and calls [`Prefix::beat`].
     pub(crate) async fn beat(&self) -> Result<Choice, Failure> {
+        self.beat_with(self.recorder.refresh().await?).await
+    }
+
+    async fn beat_with(&self, view: Arc<View>) -> Result<Choice, Failure> {
         let enforces_conditions = self.health().enforces_conditions == Some(true);
-        let bucket = self.bucket()?;
-        match self.job.prefix.beat(&*bucket, enforces_conditions).await {
-            Err(Failure::Store(Error::Changed)) => self.job.prefix.beat(&*bucket, false).await,
+        let (bucket, prefix) = (self.bucket()?, &self.job.prefix);
+        match prefix.beat(&*bucket, view, enforces_conditions).await {
+            Err(Failure::Store(Error::Changed)) => prefix.beat(&*bucket, self.recorder.refresh().await?, false).await,
             choice => choice,
         }
     }
 
     /// Looks at the record and the heartbeat in each `interval`, and begins a round if the backups now go elsewhere.
     async fn keep_beating(&self, interval: Duration) {
+        let mut pace = Pace::new(&self.store, interval);
         loop {
             sleep(interval).await;
+            let is_due = pace.is_due();
             // The first round finds out what the account may do.
-            if !self.store.is_leader() || self.recorder.view().is_none() {
-                continue;
+            let (Some(view), true) = (self.recorder.view(), self.store.is_leader()) else { continue };
+            if is_due && let Err(error) = self.recorder.look_for_strangers().await {
+                tracing::debug!("cannot look for the backups of others: {error}");
             }
+            // Only another cluster can begin a conflict with an idle one, and reports it at once.
+            let is_quiet = pace.idle() >= QUIET_AFTER && self.job.prefix.is_held() && self.conflict().is_none();
             let before = self.job.prefix.choice();
-            match self.beat().await {
+            match if is_quiet { self.beat_with(view).await } else { self.beat().await } {
                 Ok(choice) if before.is_some_and(|before| before != choice) => self.store_changed.notify_one(),
                 Ok(_) => {}
                 Err(failure) => tracing::debug!("cannot renew the heartbeat: {failure}"),
@@ -383,6 +396,17 @@ impl AutoBackups {
         for name in expired.iter().filter(|name| Some(*name) != newest.as_ref() && *name != verified) {
             // If a backup is locked, its removal is retried after the next upload.
             remove_unless_locked(&*bucket, name).await?;
+        }
+        // The backups from the wait for the name are older than those that have just expired.
+        let has_waited = view.record.own_line(&view.leader, &Place::SideBackups).ok().flatten();
+        if line.place == Place::Backups
+            && !expired.is_empty()
+            && has_waited.is_some_and(|at| view.record.lines[at].found.is_some())
+        {
+            let side = self.job.prefix.name(&Place::SideBackups, &state.cluster_id);
+            for name in bucket.names(split(&side).0).await?.iter().filter(|name| has_time(&side, name)) {
+                remove_unless_locked(&*bucket, name).await?;
+            }
         }
         memory.is_cleaned_up = true;
         Ok(())

@@ -26,7 +26,9 @@ const ARCHIVE: &str = "rqlite-archive";
 /// Identifies the public keys with which the backup is encrypted.
 const KEYS: &str = "rqlite-keys";
 /// The last write of a client that the backup has, as a [`Mark`].
-pub(crate) const WRITTEN: &str = "rqlite-written";
+const WRITTEN: &str = "rqlite-written";
+/// The [`Origin::marks`] of its cluster, separated by dots.
+const INHERITED: &str = "rqlite-inherited";
 
 /// Returns the labels for a backup that goes to `location`.
 pub(crate) fn labels(
@@ -82,6 +84,19 @@ pub(crate) fn state(labels: &Labels) -> Option<DatabaseState> {
         incarnation: labels.get(INCARNATION).cloned().unwrap_or_default(),
         changed: EntryId { term: term.parse().ok()?, index: index.parse().ok()? },
     })
+}
+
+/// Returns the labels that stand in for the record: the `last` write in a backup, and the `origin` of its cluster.
+pub(crate) fn lineage_labels(last: Option<Mark>, origin: &Origin) -> impl Iterator<Item = (String, String)> {
+    let text = |marks: &[Mark]| Vec::from_iter(marks.iter().map(Mark::to_string)).join(".");
+    let labels = [(WRITTEN.into(), text(last.as_slice())), (INHERITED.into(), text(&origin.marks))];
+    labels.into_iter().filter(|(_, value)| !value.is_empty())
+}
+
+/// Returns what the cluster of a backup has begun with, as far as the labels say.
+pub(crate) fn origin(labels: &Labels) -> Origin {
+    let marks = labels.get(INHERITED).into_iter().flat_map(|marks| marks.split('.'));
+    Origin { marks: marks.filter_map(Mark::parse).collect(), ..Origin::default() }
 }
 
 /// Returns the last write in a backup, or `None` if an older release made it.

@@ -150,21 +150,25 @@ impl Prefix {
         if *place == Place::SideBackups { format!("{name}.{cluster}") } else { name.into() }
     }
 
-    /// Reads the record and the heartbeat, chooses again, and renews the heartbeat if this cluster holds the name. If the
+    /// Reads the heartbeat, chooses by the `view`, and renews the heartbeat if this cluster holds the name. If the
     /// object store `enforces_conditions`, the holder needn't read its own heartbeat.
-    pub(crate) async fn beat(&self, bucket: &dyn Bucket, enforces_conditions: bool) -> Result<Choice, Failure> {
+    pub(crate) async fn beat(
+        &self,
+        bucket: &dyn Bucket,
+        mut view: Arc<View>,
+        enforces_conditions: bool,
+    ) -> Result<Choice, Failure> {
         let mut watch = self.watch.lock().await;
         if watch.is_released {
             return Err(Failure::Early);
         }
         let term = self.store.leadership().term();
-        let mut view = self.recorder.refresh().await?;
         let cluster = view.leader.cluster.clone();
         let (holder, condition) = match watch.written.take() {
             Some(version) if enforces_conditions && self.is_held() => (Holder::This, Condition::Matches(version)),
             _ => self.find_holder(bucket, &mut watch, &mut view).await?,
         };
-        let View { record, leader } = &*view;
+        let View { record, leader, .. } = &*view;
         let adopt = self.settings.adopt;
         let mut choice = choose(Facts {
             holder,

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use super::backup_state::AutoBackups;
+use super::document::Document;
 use super::failure::Failure;
 use super::lineage::candidates::Candidate;
 use super::lineage::evidence::Evidence;
+use super::lineage::record::Record;
 use super::lineage::rule::{Role, ends};
 use super::recovery::full_backup;
 
@@ -72,7 +74,11 @@ impl AutoBackups {
                 record.promote(leader);
                 Ok(true)
             });
-            promoted.await?;
+            if !promoted.await?.is_stored {
+                self.recorder.look_again();
+                let name = Record::name(self.location.name());
+                return Err(Failure::Refused(format!("the account may not read and write {name}")));
+            }
             tracing::info!("this cluster was promoted, so recoveries from {} take it", self.location);
             others.iter().for_each(|other| tracing::warn!("set aside {other}"));
             self.store_changed.notify_one();

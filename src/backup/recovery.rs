@@ -149,9 +149,8 @@ fn recover_with<'a>(
         let is_replaced = recovered.source == RecoverySource::Backup
             && backup.as_ref().is_none_or(|backup| backup.marks() != recovered.origin.marks);
         let mut origin = newest.origin;
-        if is_replaced {
-            origin.marks.clone_from(&recovered.origin.marks);
-        }
+        origin.marks.retain(|mark| !is_replaced && !recovered.origin.marks.contains(mark));
+        origin.marks.extend(recovered.origin.marks.iter().cloned());
         Ok(Recovered { origin, warnings: [newest.warnings, recovered.warnings].concat(), ..recovered })
     };
     Box::pin(recovering.map_err(|error| store_errors::explain(world, &settings.location, error)))

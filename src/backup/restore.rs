@@ -89,7 +89,7 @@ impl Restore {
                 let (file, recovered) = match self.recover().await {
                     Ok(Some(recovered)) => recovered,
                     Ok(None) => {
-                        tracing::info!(
+                        tracing::warn!(
                             "{location} has no backup, so the cluster starts empty, because if_exists is set"
                         );
                         self.metrics.store.num_auto_restores_skipped.increment();

@@ -110,9 +110,7 @@ impl<'a> Upload<'a> {
         let number = state.changed.index.max(view.record.number + 1);
         let mut labels = identity::labels(&settings.location, &state, &seal, number, self.now);
         labels.extend(settings_labels);
-        labels.extend(
-            view.leader.history.at(state.changed).last.map(|last| (identity::WRITTEN.into(), last.to_string())),
-        );
+        labels.extend(identity::lineage_labels(view.leader.history.at(state.changed).last, &view.leader.origin));
         let name = full_backup::stamped(&self.prefix, &stamp);
         // Only the leader uploads, so unfinished uploads of other nodes are abandoned.
         sweep(self.bucket, &self.prefix, self.now).await;
@@ -179,7 +177,7 @@ impl<'a> Upload<'a> {
             let Some(found) = found else { continue };
             self.has_read = true;
             let backup = FullBackup::new(name, &found);
-            let is_own = |View { record, leader }: &View| {
+            let is_own = |View { record, leader, .. }: &View| {
                 let has_line = matches!(record.own_line(leader, &place), Ok(Some(_)));
                 has_line && backup.maker() == leader.cluster && leader.writes.contains(&backup.writes())
             };
@@ -198,7 +196,7 @@ impl<'a> Upload<'a> {
     }
 
     /// Removes the backup that this cluster has made while it waited for the name. A failure only leaves it there.
-    async fn remove_side_backup(&self, View { record, leader }: &View) {
+    async fn remove_side_backup(&self, View { record, leader, .. }: &View) {
         if let Ok(Some(_)) = record.own_line(leader, &Place::SideBackups) {
             let name = self.backups.job.prefix.name(&Place::SideBackups, &leader.cluster);
             if let Err(error) = remove_unless_locked(self.bucket, &name).await {

@@ -116,6 +116,7 @@ fn live_with(kind: &str, sub: impl Fn(&str) -> Value) {
     other.execute("CREATE TABLE other(a)");
     wait_until_backed_up(&other);
     assert_eq!(status(&other)["name"], own_name(&other).as_str());
+    assert_eq!(second.post("/auto-backup?promote", "").status, 200);
     restored(&plain, 2);
     other.kill();
 

@@ -17,6 +17,7 @@ use crate::config;
 use crate::document::{self, ATTEMPTS_MAX, Document, FORBIDDEN_PAUSE};
 use crate::duties::{PublisherStatus, QUORUM_TIMEOUT};
 use crate::failure::Failure;
+use crate::recovery::full_backup;
 use rqlite_objects::{Bucket, Condition, Error, Http};
 use rqlite_store::Store;
 use rqlite_store::points::EntryId;
@@ -44,6 +45,8 @@ pub(crate) struct Recorder {
 pub(crate) struct View {
     pub record: Record,
     pub leader: Leader,
+    /// False if the account may not keep the record, so that only this process has it.
+    pub is_stored: bool,
 }
 
 #[derive(Default)]
@@ -95,6 +98,19 @@ impl Recorder {
     /// Makes the next update gather the evidence, because somebody may have written without the record.
     pub(crate) fn look_again(&self) {
         self.is_stale.store(true, Ordering::Relaxed);
+    }
+
+    /// Looks for a new backup of rqlite, or of somebody else who doesn't write the record. That takes one request.
+    pub(crate) async fn look_for_strangers(&self) -> Result<(), Error> {
+        let Some(view) = self.view().filter(|view| view.is_stored) else { return Ok(()) };
+        let newest = view.record.lines.iter().rfind(|line| line.place == Place::Backups && line.reached.is_some());
+        let Some(stamp) = newest.and_then(|line| line.backups.first()) else { return Ok(()) };
+        let bucket = self.settings.location.open(&self.http)?;
+        let found = full_backup::since(&*bucket, &self.settings.for_recovery(), Some(stamp), true).await?;
+        if found.iter().any(|backup| !view.record.lines.iter().any(|line| backup.belongs_to(line))) {
+            self.look_again();
+        }
+        Ok(())
     }
 
     pub(crate) async fn refresh(&self) -> Result<Arc<View>, Failure> {
@@ -156,6 +172,10 @@ impl Recorder {
             let evidence = Box::pin(Evidence::gather(&*bucket, &self.settings.for_recovery())).await?;
             // A deposed leader would take the writes of its successor for those of a rival.
             archive.archive_progress(QUORUM_TIMEOUT).await?;
+            // What was never stored is no decision.
+            if source.version.is_none() {
+                source.record = Record::default();
+            }
             source.version = evidence.version.clone().or(version);
             let descent = archive.descent().await.ok_or(Failure::Early)?;
             (source.record, source.is_due) =
@@ -193,7 +213,7 @@ impl Recorder {
         if has_backups && source.version.is_some() && descent.backup_location != location.to_string() {
             archive.set_backup_location(location.to_string()).await?;
         }
-        Ok(Arc::new(View { leader: record.leader(&descent, &process), record }))
+        Ok(Arc::new(View { leader: record.leader(&descent, &process), record, is_stored: is_kept && !source.is_due }))
     }
 
     async fn version(&self, bucket: &dyn Bucket, source: &Source) -> Result<Option<String>, Error> {

@@ -24,6 +24,13 @@ impl Evidence {
         // its origin says whether it has that backup.
         let has_failed_to_restore = is_restore_source && descent.origin.is_empty();
         let replaces_all = self.is_of_rqlite(settings) && !has_failed_to_restore && descent.origin.marks.is_empty();
+        if replaces_all && descent.origin.is_empty() && record.open().next().is_some() && previous.lines.is_empty() {
+            tracing::warn!(
+                "this cluster has begun empty, and its backups take the place of rqlite's in {}. If it was to have that data, \
+                 restore rqlite's last backup by its name",
+                settings.location
+            );
+        }
         let mut is_known = false;
         for (at, line) in record.lines.iter_mut().enumerate() {
             if line.cluster == *cluster {

@@ -5,7 +5,7 @@ use super::evidence::Evidence;
 use super::history::History;
 use super::record::{Line, Place, Status};
 use crate::archive::scan::find_copy;
-use crate::archive::timelines;
+use crate::archive::timelines::{self, Timeline};
 use crate::config::Restore;
 use crate::fetch::Error;
 use crate::identity::{self, CLUSTER, Origin};
@@ -34,7 +34,9 @@ impl Evidence {
         let stamp =
             newest.filter(|line| line.found.is_some() || !settings.copy).and_then(|line| line.backups.first()).cloned();
         for backup in full_backup::since(bucket, settings, stamp.as_deref(), !heartbeat.is_empty()).await? {
-            self.account_for(name, backup.with_recorded_labels(&self.manifest));
+            let backup = backup.with_recorded_labels(&self.manifest);
+            let origin = backup.labels.as_ref().map(identity::origin).unwrap_or_default();
+            origins.extend(self.account_for(name, backup).map(|at| (at, origin)));
         }
         // Releases before 0.4.0 show themselves only by their heartbeats and their full backups.
         let is_unknown = heartbeat.get(TIMELINE).is_some_and(|timeline| !self.has_timeline(timeline));
@@ -52,17 +54,33 @@ impl Evidence {
                 }
             }
         }
-        // A listing has the clusters in any order, and each round passes the writes on to one more generation.
-        origins.retain(|(at, _)| self.record.lines[*at].status == Status::Open);
-        for (at, origin) in origins.iter().cycle().take(origins.len().pow(2)) {
-            let mut inherited = self.record.inherited(origin);
-            let History { log, .. } = self.record.lines[*at].history.clone();
-            inherited.reach.retain(|mark| mark.run != log);
-            for line in self.record.lines[self.recorded..].iter_mut().filter(|line| line.history.log == log) {
-                line.history.inherited.absorb(&inherited);
+        // A listing has the clusters in any order, and each round reaches one more generation.
+        origins.retain(|(at, _)| *at >= self.recorded);
+        for _ in 0..origins.len() {
+            let before = self.record.clone();
+            origins.iter().for_each(|(at, origin)| self.descend(*at, origin));
+            if self.record == before {
+                break;
             }
         }
         Ok(())
+    }
+
+    /// Notes that the cluster of the line at `at` has begun with `origin`.
+    fn descend(&mut self, at: usize, origin: &Origin) {
+        let Line { status, history: History { log, .. }, .. } = self.record.lines[at].clone();
+        let mut inherited = self.record.inherited(origin);
+        inherited.reach.retain(|mark| mark.run != log);
+        for line in &mut self.record.lines[self.recorded..] {
+            if status == Status::Open && line.history.log == log {
+                line.history.inherited.absorb(&inherited);
+            }
+            // Whatever has replaced a line has replaced its ancestors too.
+            let is_ancestor = line.timeline().is_some() && line.found.is_some() && inherited.contains(&line.uploaded());
+            if status == Status::Closed && line.status == Status::Open && is_ancestor {
+                line.status = Status::Closed;
+            }
+        }
     }
 
     async fn add(&mut self, bucket: &dyn Bucket, settings: &Restore, mut line: Line) -> Result<usize, Error> {
@@ -112,11 +130,11 @@ impl Evidence {
         lines
     }
 
-    /// Adds a full backup to its line, or begins one for it.
-    fn account_for(&mut self, name: &str, backup: FullBackup) {
+    /// Adds a full backup to its line, or begins one for it. Returns the position of that line.
+    fn account_for(&mut self, name: &str, backup: FullBackup) -> Option<usize> {
         let Some(labels) = &backup.labels else {
             self.hidden_backup = Some(backup);
-            return;
+            return None;
         };
         self.has_archive |= identity::has_archive(labels) == Some(true);
         let lines = &self.record.lines;
@@ -139,6 +157,17 @@ impl Evidence {
             self.record.lines.len() - 1
         });
         self.add_backup(name, at, backup);
+        Some(at)
+    }
+
+    /// Whether another cluster has replaced the full backups beside `timeline` under release 0.1.0, which kept no copy.
+    /// That release numbered no backups, and put no times into the names of base backups.
+    fn was_overwritten(&self, timeline: &Timeline, origin: &Origin) -> bool {
+        let mut backups = self.record.lines.iter().filter_map(|line| self.backup_of(line)?.labels.as_ref());
+        timeline.bases.iter().all(|base| timelines::times(&base.object.name).is_none())
+            && backups.any(|labels| {
+                identity::number(labels) == 0 && identity::digest(labels).is_some_and(|it| it.sha256 != origin.sha256)
+            })
     }
 
     /// Returns the timelines that only a listing shows. `heartbeat` are the labels of the heartbeat.
@@ -166,9 +195,9 @@ impl Evidence {
                 });
             }
             let mut line = Line::new(cluster, Place::Timeline(id));
-            if find_copy(bucket, name, &line.cluster).await?.is_some()
-                && self.record.lines_of(&line.cluster).count() == 0
-            {
+            let is_replaced = self.was_overwritten(timeline, &first.origin())
+                || find_copy(bucket, name, &line.cluster).await?.is_some();
+            if is_replaced && self.record.lines_of(&line.cluster).count() == 0 {
                 line.status = Status::Closed;
             }
             lines.push((line, first.origin()));

@@ -373,7 +373,7 @@ impl Keeper {
     }
 
     /// Writes what this leader knows into the `manifest`.
-    fn state_facts(&self, manifest: &mut Manifest, facts: &Facts, View { record, leader }: &View) {
+    fn state_facts(&self, manifest: &mut Manifest, facts: &Facts, View { record, leader, .. }: &View) {
         let cluster = &*leader.cluster;
         let timeline = self.verified(facts);
         let last = manifest.last_of(cluster);

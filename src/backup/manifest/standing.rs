@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Line, Manifest};
 use crate::lineage::history::Writes;
-use crate::lineage::record::Record;
+use crate::lineage::record::{Record, Status};
 
 /// The stored names are those of release 0.4.0, which shares the manifest during an upgrade.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,7 +28,8 @@ impl Manifest {
         let uploaded = || record.lines.iter().filter(|line| line.reached.is_some() || line.writer.is_empty());
         for line in uploaded().filter(|line| line.timeline().is_some()).chain(uploaded()) {
             if self.line_for(line).is_none() {
-                self.lines.push(Line::of(line));
+                let standing = if line.status == Status::Closed { Standing::Former } else { Standing::Claiming };
+                self.lines.push(Line { standing, ..Line::of(line) });
             }
         }
     }

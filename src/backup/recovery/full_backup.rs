@@ -145,12 +145,14 @@ pub(crate) async fn since(
     if stamp.is_none() && (was_used || found.iter().any(|backup| backup.state().is_some())) && !found.is_empty() {
         let mut catalogue = Catalogue::default();
         catalogue.complete_readable(bucket, name).await?;
-        names = match catalogue.newest() {
-            Ok(newest) => newest.into_iter().map(String::from).collect(),
-            Err(_) => catalogue.clusters().iter().filter_map(|id| catalogue.newest_of(id)).map(String::from).collect(),
-        };
+        names = catalogue.clusters().iter().filter_map(|id| catalogue.newest_of(id)).map(String::from).collect();
         let last = found.pop().filter(|last| last.state().is_none());
         found = head_all(bucket, &names).await?;
+        // Backups that name their writes are left to the rule.
+        if let Ok(newest) = catalogue.newest() {
+            let names_writes = |backup: &FullBackup| backup.labels.as_ref().and_then(identity::written).is_some();
+            found.retain(|backup| Some(&*backup.name) == newest || names_writes(backup));
+        }
         found.extend(last);
     }
     // Each backup of rqlite has the writes of the one before.

@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::{BUCKET, NAME, Site, cluster_id, insert, rows};
 use crate::archive::wait_for_archive;
+use crate::auto_backups::wait_until_backed_up;
 
 const RECORD: &str = "db.gz.owner/lineage.json";
 const BOTH: &[&str] = &["-auto-restore", "-auto-backup"];
@@ -143,6 +144,59 @@ fn an_old_disk_is_noticed_without_the_record() {
     old.start();
     insert(&old, &Vec::from_iter(-9..0));
     assert!(site.latest().unwrap_err().contains("several clusters"));
+}
+
+#[test]
+fn a_successor_that_may_only_use_the_backup_replaces_it_but_cannot_be_promoted() {
+    let site = Site::new();
+    *site.reads.only.lock() = Some(NAME);
+    let plain = json!({"history": null, "interval": "100ms"});
+    for (flags, sql) in [(&BOTH[1..], "CREATE TABLE t AS SELECT 1 AS a"), (BOTH, "INSERT INTO t VALUES(2)")] {
+        let mut node = site.node(flags, plain.clone());
+        node.start();
+        node.execute(sql);
+        wait_until_backed_up(&node);
+        assert!(node.post("/auto-backup?promote", "").text().contains("the account may not"));
+    }
+    assert_eq!(site.restore("latest", plain), Ok(vec![1, 2]));
+}
+
+#[test]
+fn the_labels_of_backups_show_a_successor_without_the_record() {
+    let site = Site::new();
+    let timed = json!({"history": null, "interval": "1h", "timestamp": true});
+    for (year, flags, sql) in [
+        (2001, &BOTH[1..], "CREATE TABLE t AS SELECT 1 AS a"),
+        (2002, BOTH, "INSERT INTO t VALUES(2)"),
+        (2003, &BOTH[1..], "CREATE TABLE t(a)"),
+    ] {
+        let before = site.keys("");
+        let mut node = site.node(flags, timed.clone());
+        node.start();
+        node.execute(sql);
+        node.post("/auto-backup", "");
+        node.kill();
+        // Leave only what a write-only account would have left.
+        for key in site.keys("").iter().filter(|key| !before.contains(key)) {
+            let object = site.store.objects.get(BUCKET, key).unwrap();
+            site.store.objects.remove(BUCKET, key);
+            if key.contains("_db.gz") {
+                site.store.objects.put(BUCKET, &format!("{year}0101000000_{NAME}"), object.body, object.metadata);
+            }
+        }
+        assert_eq!(site.restore("latest", timed.clone()).ok(), (year < 2003).then(|| Vec::from_iter(1..=year - 2000)));
+    }
+}
+
+#[test]
+fn a_leader_notices_that_rqlite_has_replaced_its_backup() {
+    let site = Site::new();
+    let mut node = site.node(&["-auto-backup"], json!({"interval": "1s"}));
+    node.start();
+    node.execute("CREATE TABLE t(a)");
+    assert_eq!(node.post("/auto-backup?full", "").status, 200);
+    site.store.objects.put(BUCKET, NAME, "of rqlite", [("x-rqlite-auto-backup-id".into(), "7".into())].into());
+    expect_problem(&node, "backups_not_current", true);
 }
 
 #[test]

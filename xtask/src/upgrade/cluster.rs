@@ -207,7 +207,7 @@ impl Cluster {
     /// Starts a new node with the old version, which the cluster must refuse.
     pub fn expect_join_to_fail(&mut self, old: &Path) {
         // The release that has introduced the highest format version, which needn't be the current one.
-        const RELEASE_NEEDED: &str = "0.4.0";
+        const RELEASE_NEEDED: &str = "0.5.0";
         let mut node = self.newcomer(old);
         node.spawn();
         let refusal = |node: &Node| {
