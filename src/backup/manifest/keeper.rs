@@ -194,13 +194,14 @@ impl Keeper {
 
     /// Updates the manifest. A failure is only reported as a health problem, and the update is retried later.
     pub(crate) async fn try_update(&self) {
-        drop(self.update(&|_| ()).await);
+        drop(self.write_if_changed(&|_| ()).await);
     }
 
     /// Returns the newest manifest, without writing one.
     pub(crate) async fn read(&self) -> Result<Known, Failure> {
         let mut source = self.source.lock().await;
         let (condition, view) = Box::pin(self.refresh(&*self.settings.location.open(&self.http)?, &mut source)).await?;
+        self.confirm_leadership().await?;
         let manifest = source.manifest.clone().unwrap_or_default();
         let mut facts = self.facts.lock();
         let own = self.own_line(&manifest, &facts, &view.leader.cluster);
@@ -209,8 +210,14 @@ impl Keeper {
         Ok(known)
     }
 
-    /// Updates the manifest, and also applies `edit` to it.
+    /// Updates the manifest, and also applies `edit` to it. Succeeds only if this node still leads.
     pub(crate) async fn update(&self, edit: &(dyn Fn(&mut Manifest) + Sync)) -> Result<Known, Failure> {
+        let known = self.write_if_changed(edit).await?;
+        self.confirm_leadership().await.map(|()| known)
+    }
+
+    /// Waits for a quorum only before a write, because the log archive may be waiting for its turn meanwhile.
+    async fn write_if_changed(&self, edit: &(dyn Fn(&mut Manifest) + Sync)) -> Result<Known, Failure> {
         let mut source = self.source.lock().await;
         let mut updated = Err(Error::Changed.into());
         for _ in 0..ATTEMPTS_MAX {
@@ -250,6 +257,7 @@ impl Keeper {
         let is_stored = condition.is_some();
         let differs = manifest != before || source.version.is_none();
         if let Some(condition) = condition.filter(|_| differs && !manifest.lines.is_empty()) {
+            self.confirm_leadership().await?;
             let is_new = condition == Condition::Absent;
             manifest.location = location.to_string();
             match document::write(&*bucket, location.name(), &manifest, condition).await {
@@ -293,10 +301,13 @@ impl Keeper {
         if source.manifest.is_none() || is_new_store {
             source.manifest.insert(Manifest::default()).complete(&view.record);
         }
-        // This confirms the leadership after the manifest was read. A deposed leader's write therefore either comes
-        // before its successor's write, or fails its condition.
-        self.store.archive().archive_progress(QUORUM_TIMEOUT).await?;
         Ok((condition, view))
+    }
+
+    /// Called after the manifest was read. A deposed leader's write therefore either comes before its successor's write, or
+    /// fails its condition.
+    async fn confirm_leadership(&self) -> Result<(), Failure> {
+        Ok(self.store.archive().archive_progress(QUORUM_TIMEOUT).await.map(drop)?)
     }
 
     async fn fetch(&self, bucket: &dyn Bucket, source: &mut Source) -> Result<Option<Condition>, Failure> {
