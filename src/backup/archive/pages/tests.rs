@@ -398,7 +398,7 @@ fn the_grace_period_begins_when_a_root_is_no_longer_offered() {
     single.block_on(runtime::scope(1, async {
         let mut site = Site::new(4, true);
         site.resize(5);
-        for _ in 0..8 {
+        for _ in 0..12 {
             site.age(HOUR);
             site.scatter(5);
             site.back_up().await;
