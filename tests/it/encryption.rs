@@ -63,7 +63,9 @@ fn only_who_has_a_key_can_read_what_is_uploaded() {
     assert!(names.len() > 2, "{names:?}");
     for (bucket, name) in names {
         let body = store.objects.get(&bucket, &name).unwrap().body;
-        assert!(body.starts_with(b"age-encryption.org/v1\n"), "{name}");
+        // The record has only ids and indexes, and clusters with other keys have to read it.
+        assert_eq!(body.starts_with(b"age-encryption.org/v1\n"), name != "db.gz.owner/lineage.json", "{name}");
+        assert!(!String::from_utf8_lossy(&body).contains("secret"), "{name}");
     }
 
     // With either of the keys, age and gunzip are enough to read the backup.

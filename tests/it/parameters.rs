@@ -6,9 +6,9 @@ use harness::node::{Node, get};
 use serde_json::{Value, json};
 
 /// The parameters in `/openapi.json` that rqlite doesn't have, except for `name`, which other endpoints ignore.
-const OURS: [&str; 20] = [
-    "accept", "at", "backup", "beside", "changed", "complete", "deleted", "encoding", "from", "full", "limit", "next",
-    "node", "release", "stored", "table", "text", "until", "write", "zone",
+const OURS: [&str; 22] = [
+    "accept", "at", "backup", "beside", "changed", "complete", "deleted", "dry_run", "encoding", "from", "full",
+    "limit", "next", "node", "promote", "release", "stored", "table", "text", "until", "write", "zone",
 ];
 
 /// Returns the status and the body of the response.
