@@ -205,7 +205,11 @@ impl Prefix {
     ) -> Result<(Holder, Condition), Failure> {
         let name = heartbeat_name(self.settings.location.name());
         let found = head_if_allowed(bucket, &name).await.map_err(Failure::Head)?;
-        let Some(ObjectInfo { labels, version, .. }) = found else { return Ok((Holder::Nobody, Condition::None)) };
+        let Some(ObjectInfo { labels, version, .. }) = found else {
+            // A cluster doesn't lose the name because somebody has removed its heartbeat.
+            let is_own = view.record.last_named().is_some_and(|line| line.cluster == view.leader.cluster);
+            return Ok((if is_own { Holder::This } else { Holder::Nobody }, Condition::None));
+        };
         let holder = match labels.get(CLUSTER) {
             Some(holder) if *holder == *view.leader.cluster => return Ok((Holder::This, Condition::None)),
             Some(holder) if view.record.is_set_aside(holder) => Holder::Nobody,

@@ -141,6 +141,11 @@ impl Record {
         lines.peek().is_some() && lines.all(|line| line.status == Status::SetAside)
     }
 
+    /// Returns the last line that has had full backups under the name in the settings.
+    pub(crate) fn last_named(&self) -> Option<&Line> {
+        self.lines.iter().rfind(|line| line.place == Place::Backups && line.reached.is_some())
+    }
+
     pub(crate) fn position(&self, cluster: &ClusterId, place: &Place) -> Option<usize> {
         self.lines.iter().rposition(|line| line.cluster == *cluster && line.place == *place)
     }

@@ -103,7 +103,7 @@ impl Recorder {
     /// Looks for a new backup of rqlite, or of somebody else who doesn't write the record. That takes one request.
     pub(crate) async fn look_for_strangers(&self) -> Result<(), Error> {
         let Some(view) = self.view().filter(|view| view.is_stored) else { return Ok(()) };
-        let newest = view.record.lines.iter().rfind(|line| line.place == Place::Backups && line.reached.is_some());
+        let newest = view.record.last_named();
         let Some(stamp) = newest.and_then(|line| line.backups.first()) else { return Ok(()) };
         let bucket = self.settings.location.open(&self.http)?;
         let found = full_backup::since(&*bucket, &self.settings.for_recovery(), Some(stamp), true).await?;

@@ -29,7 +29,7 @@ impl Evidence {
             origins.push((self.add(bucket, settings, line).await?, origin));
         }
         let known = self.record.lines.len();
-        let newest = self.record.lines.iter().rfind(|line| line.place == Place::Backups && line.reached.is_some());
+        let newest = self.record.last_named();
         // A copy may have only backups from before the recorded one.
         let stamp =
             newest.filter(|line| line.found.is_some() || !settings.copy).and_then(|line| line.backups.first()).cloned();
