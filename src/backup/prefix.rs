@@ -30,7 +30,11 @@ const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(55);
 /// The name is free if the heartbeat stays the same for this long. That is longer than a restart or a short outage.
 const FREE_AFTER: Duration = Duration::from_secs(5 * 60);
 
-/// Labels of a heartbeat: a text that differs each time, the holder's timeline, and that the holder has stopped.
+/// That time after a leader with other members has stopped cleanly. One of them may be about to take over.
+const HAND_OVER_TIME: Duration = Duration::from_secs(30);
+
+/// Labels of a heartbeat: a text that differs each time, the holder's timeline, and after how many seconds a stop
+/// of the holder frees the name.
 const NONCE: &str = "rqlite-sign";
 pub(crate) const TIMELINE: &str = "rqlite-line";
 const RELEASED: &str = "rqlite-released";
@@ -214,17 +218,17 @@ impl Prefix {
             Some(holder) if *holder == *view.leader.cluster => return Ok((Holder::This, Condition::None)),
             Some(holder) if view.record.is_set_aside(holder) => Holder::Nobody,
             None => Holder::Nobody,
-            Some(_) if labels.contains_key(RELEASED) => Holder::Gone,
             Some(_) => {
+                let released = labels.get(RELEASED).and_then(|seconds| seconds.parse().ok()).map(Duration::from_secs);
                 let has_changed = watch.seen.take_if(|(seen, _)| *seen != labels).is_some();
-                if has_changed && !view.record.ran_beside.contains(&view.leader.cluster) {
+                if has_changed && released.is_none() && !view.record.ran_beside.contains(&view.leader.cluster) {
                     *view = self
                         .recorder
                         .update(&|record, leader| Ok(record.ran_beside.insert(leader.cluster.clone())))
                         .await?;
                 }
                 let (_, since) = watch.seen.get_or_insert((labels, Instant::now()));
-                if since.elapsed() >= FREE_AFTER { Holder::Gone } else { Holder::Other }
+                if since.elapsed() >= released.unwrap_or(FREE_AFTER) { Holder::Gone } else { Holder::Other }
             }
         };
         Ok((holder, Condition::Matches(version)))
@@ -266,7 +270,8 @@ impl Prefix {
             labels.insert(TIMELINE.into(), timeline);
         }
         if releases {
-            labels.insert(RELEASED.into(), "yes".into());
+            let wait = if self.store.members().list().len() > 1 { HAND_OVER_TIME } else { Duration::ZERO };
+            labels.insert(RELEASED.into(), wait.as_secs().to_string());
         }
         match put_versioned(bucket, &heartbeat_name(name), &labels, condition, text.into()).await {
             // The account may only write the backups.

@@ -200,6 +200,17 @@ fn a_leader_notices_that_rqlite_has_replaced_its_backup() {
 }
 
 #[test]
+fn a_leader_that_stops_leaves_the_other_members_time_to_keep_the_name() {
+    let site = Site::new();
+    let mut leader = site.production(&[2]);
+    let _member = Node::started(&["-node-id", "2", "-raft-non-voter", "-join", &leader.raft()]);
+    assert_eq!(leader.post("/auto-backup?full", "").status, 200);
+    leader.stop();
+    let heartbeat = site.store.objects.get(BUCKET, "db.gz.owner/sign").unwrap();
+    assert_eq!(heartbeat.metadata["rqlite-released"], "30");
+}
+
+#[test]
 fn a_newer_backup_of_rqlite_is_a_candidate() {
     let site = Site::new();
     let rqlite = Node::started(&[]);

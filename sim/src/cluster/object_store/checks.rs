@@ -58,11 +58,14 @@ impl Store {
         // A cluster that was restored from an earlier state takes over the backup's name only with the setting `adopt`.
         // Otherwise it may upload under another name.
         let may_move = options.origin == Origin::Store && self.storage.at == "backup" && !self.storage.adopts;
-        let misplaced = backups.iter().find(|(name, _)| name.ends_with(NAME) == is_neighbour && !may_move);
+        let was_handed_over = self.was_handed_over();
+        let misplaced =
+            backups.iter().find(|(name, _)| name.ends_with(NAME) == is_neighbour && !may_move && !was_handed_over);
         let is_kept = |(name, object): &&(String, Object)| {
             self.objects.get(BUCKET, name).is_some_and(|now| now.etag == object.etag)
         };
-        let kept = uploads::newest(&backups, 1 + usize::from(self.storage.is_timestamped)).iter().all(is_kept);
+        let kept = was_handed_over
+            || uploads::newest(&backups, 1 + usize::from(self.storage.is_timestamped)).iter().all(is_kept);
         let has_replaced = backups.iter().any(|(name, _)| name == NAME);
         if options.origin == Origin::Store && !is_neighbour && has_replaced && !self.has_copy(shared) {
             shared
@@ -82,6 +85,17 @@ impl Store {
             backups.iter().filter(|(name, _)| self.objects.get(BUCKET, name).is_none()).count() as u64,
         );
         history.record_check(uploads::check_place(backups.len(), misplaced.map(|(name, _)| name), kept));
+    }
+
+    /// Whether a cluster has taken the name of the backups after a clean stop had freed it. Both clusters then upload their
+    /// state again, under their new names.
+    fn was_handed_over(&self) -> bool {
+        self.objects.versions(BUCKET, &format!("{NAME}.owner/sign")).windows(2).any(|pair| {
+            let [Some(old), Some(new)] = pair else { return false };
+            let wait = old.metadata.get("rqlite-released").and_then(|seconds| seconds.parse().ok());
+            wait.is_some_and(|wait| old.modified + Duration::from_secs(wait) <= new.modified)
+                && old.metadata.get("rqlite-cluster") != new.metadata.get("rqlite-cluster")
+        })
     }
 
     /// Whether the object store has, or has had until it expired, a copy of another cluster's backup.
@@ -142,7 +156,7 @@ impl Store {
         history.record_check(uploads::check(
             &states,
             index,
-            self.storage.is_conditional && !self.storage.is_timestamped,
+            self.storage.is_conditional && !self.storage.is_timestamped && !self.was_handed_over(),
         ));
         let others = self
             .objects
