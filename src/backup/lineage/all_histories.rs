@@ -331,6 +331,16 @@ fn the_rule_holds_in_all_longer_histories() {
 }
 
 #[test]
+fn copies_of_a_disk_that_take_turns_keep_each_other_s_writes() {
+    use Step::{BackUp, CopyDisk, Write};
+    let mut world = World::new();
+    for step in [CopyDisk(0), Write(0), BackUp(1), BackUp(0), Write(1), BackUp(1)] {
+        world.take(step).unwrap();
+        world.check(|_, record| decide(record.open()), step).unwrap();
+    }
+}
+
+#[test]
 fn a_rule_that_prefers_the_cluster_that_ran_last_loses_writes() {
     let rule: Rule = |world, record| {
         let last = &world.clusters[world.ran_last].descent.cluster;

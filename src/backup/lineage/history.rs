@@ -103,7 +103,11 @@ impl History {
     /// Whether this history reads an upload up to `index` in the same way as the `newer` one.
     pub(crate) fn covers(&self, newer: &Self, index: u64) -> bool {
         let runs = self.runs.last().zip(newer.runs.last());
-        let goes_on = runs.is_some_and(|(old, new)| old.id == new.id && index <= new.written);
+        let goes_on = runs.is_some_and(|(old, new)| {
+            // A copy of the disk may have recorded the run as ended, although it has gone on in the original.
+            let is_open = old.id == new.id && old.term == self.known.term;
+            (is_open || old == new) && index <= new.written
+        });
         goes_on || self == newer
     }
 }
