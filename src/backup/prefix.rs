@@ -208,11 +208,15 @@ impl Prefix {
         view: &mut Arc<View>,
     ) -> Result<(Holder, Condition), Failure> {
         let name = heartbeat_name(self.settings.location.name());
-        let found = head_if_allowed(bucket, &name).await.map_err(Failure::Head)?;
+        let (found, if_missing) = match bucket.head(&name).await {
+            // The account can't tell whether there is one.
+            Err(Error::Forbidden(_)) => (None, Condition::None),
+            found => (found.map_err(Failure::Head)?, Condition::Absent),
+        };
         let Some(ObjectInfo { labels, version, .. }) = found else {
             // A cluster doesn't lose the name because somebody has removed its heartbeat.
             let is_own = view.record.last_named().is_some_and(|line| line.cluster == view.leader.cluster);
-            return Ok((if is_own { Holder::This } else { Holder::Nobody }, Condition::None));
+            return Ok((if is_own { Holder::This } else { Holder::Nobody }, if_missing));
         };
         let holder = match labels.get(CLUSTER) {
             Some(holder) if *holder == *view.leader.cluster => return Ok((Holder::This, Condition::None)),
