@@ -32,10 +32,11 @@
 //!   operator asks.
 //! - [`writes`] reads the archived entries, the newest first.
 
+pub(crate) mod ancestry;
 pub mod archiver;
 mod base_backups;
 mod expiry;
-mod gaps;
+pub(crate) mod gaps;
 mod garbage;
 pub mod names;
 mod needed;
@@ -48,12 +49,16 @@ pub mod ranges;
 pub(crate) mod recovery_point;
 pub mod restorable;
 pub mod restore;
+pub(crate) mod retention;
 pub(crate) mod scan;
+pub(crate) mod scrub;
 mod segments;
+mod shadow;
 mod soundness;
 mod spans;
 pub(crate) mod tiers;
 pub mod timelines;
+pub(crate) mod view;
 pub mod writes;
 
 use std::time::Duration;

@@ -16,7 +16,7 @@ use rqlite_base::world::UnixTime;
 use rqlite_store::backup::DatabaseState;
 
 /// How often the leader checks whether a daily backup is due.
-pub(crate) const DAILY_POLL_INTERVAL: Duration = Duration::from_secs(600);
+const DAILY_POLL_INTERVAL: Duration = Duration::from_secs(600);
 
 /// After a backup that takes at least this long, the leader pauses for up to [`REST_MAX`] before the next one.
 const SLOW_BACKUP: Duration = Duration::from_secs(1);
@@ -48,10 +48,8 @@ pub struct BackupMemory {
     pub(crate) examined: Option<Instant>,
     /// Whether the daily upload volume was logged.
     pub(crate) has_logged_volume: bool,
-    /// When this node began to make backups.
-    pub(crate) begun: Option<Instant>,
-    /// When a backup was last read back without errors, and its name.
-    pub(crate) verified: Option<(Instant, String)>,
+    /// The name of the last backup that this process has read back without errors.
+    pub(crate) verified: Option<String>,
     /// Name of a backup that is due to be read back.
     pub(crate) unverified: Option<String>,
     /// Number of rounds in which the object store has denied the permission to copy a predecessor's backup.
@@ -80,14 +78,8 @@ impl BackupMemory {
 /// Values for /status.
 #[derive(Clone, Default)]
 pub(crate) struct BackupStatus {
-    pub index: u64,
     /// The backup prefix. It is empty before the first backup.
     pub name: String,
-    pub uploaded_at: Option<UnixTime>,
-    pub took: Duration,
-    pub verified_at: Option<UnixTime>,
-    /// How long the download and the check took at `verified_at`.
-    pub verification_took: Duration,
     /// What was wrong with the last backup that was read back, if it was damaged.
     pub damaged: Option<String>,
 }
@@ -102,6 +94,11 @@ impl AutoBackups {
             && !self.rounds.is_open()
             && there.incarnation == state.incarnation
             && age.is_some_and(|age| age + DAILY_POLL_INTERVAL <= DAY)
+    }
+
+    /// Returns the time between two rounds.
+    pub(crate) fn poll_interval(&self) -> Duration {
+        if self.job.settings.is_daily { DAILY_POLL_INTERVAL } else { self.job.settings.interval }
     }
 
     pub(crate) fn backup_status(&self) -> MutexGuard<'_, BackupStatus> {

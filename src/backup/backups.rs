@@ -12,9 +12,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::archive::archiver::{Archiver, LogArchive};
 pub use super::backup_state::AutoBackups;
-use super::backup_state::{BackupMemory, DAILY_POLL_INTERVAL, FullBackups};
+use super::backup_state::{BackupMemory, FullBackups};
 use super::config::{self, DAY, Keep};
-pub use super::duties::Duty;
+pub use super::duties::Upkeep;
 use super::duties::{PublisherStatus, QUORUM_TIMEOUT};
 use super::examine::{Enforcement, Finding, check_rules, conditions, object_settings};
 use super::failure::Failure;
@@ -28,14 +28,16 @@ use super::publish::{Capabilities, capabilities, may_read};
 use super::publisher::{Context, Job};
 use super::recovery::full_backup;
 use super::requests::Requests;
+use super::scheduled::BackupDuties;
 use super::upload::{Current, Upload};
 use super::{embedded, fetch, identity};
 use rqlite_base::go;
 use rqlite_base::metrics::Metrics;
-use rqlite_base::world::World;
+use rqlite_base::world::{UnixTime, World};
 use rqlite_db::temporary::TemporaryFile;
 use rqlite_objects::bandwidth::Bandwidth;
 use rqlite_objects::{Bucket, Error, Http, has_time, remove_unless_locked, split};
+use rqlite_store::schedule::{Duty, Outcome, Progress};
 use rqlite_store::{self as store, Store};
 
 /// Minimum time for which a large transfer retries while the object store is unavailable, however short the interval
@@ -130,20 +132,33 @@ impl AutoBackups {
     pub fn watch(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let interval = self.job.settings.interval;
-            tracing::info!("starting upload to {} every {}", self.location, go::Duration::from_std(interval));
-            let memory = || BackupMemory { begun: Some(Instant::now()), ..BackupMemory::default() };
+            let every = go::Duration::from_std(interval);
+            let every = match self.archiver().map(|archiver| go::Duration::from_std(archiver.interval())) {
+                Some(log) => format!(
+                    "{log}, so a loss of all nodes costs about {log} of writes; a full backup follows every {every}"
+                ),
+                None => every.to_string(),
+            };
+            tracing::info!("starting upload to {} every {every}", self.location);
+            let duties = Arc::new(BackupDuties { backups: self.clone(), watch: Default::default() });
+            let _offers = duties.offer();
             let archiving = async {
                 if let Some(archiver) = self.archiver() {
-                    archiver.watch().await;
+                    tokio::join!(archiver.watch(), self.keep_running(|| archiver.watch_gaps(&duties.watch).boxed()));
                 }
             };
-            let poll_interval = if self.job.settings.is_daily { DAILY_POLL_INTERVAL } else { interval };
+
             let heartbeat_interval = prefix::heartbeat_interval(interval);
             let manifest_interval = self.archiver().map_or(heartbeat_interval, Archiver::check_interval);
             let manifest_interval = prefix::heartbeat_interval(manifest_interval.min(interval));
             let keeping = self.keep_running(|| self.keeper.watch(manifest_interval).boxed());
             let beating = self.keep_running(|| self.keep_beating(heartbeat_interval).boxed());
-            tokio::join!(archiving, self.run(poll_interval, heartbeat_interval, memory), keeping, beating);
+            tokio::join!(
+                archiving,
+                self.run(self.poll_interval(), heartbeat_interval, BackupMemory::default),
+                keeping,
+                beating
+            );
         })
     }
 
@@ -152,7 +167,7 @@ impl AutoBackups {
         let uploader = &self.metrics.uploader;
         let asked_at = self.world.clock.now();
         let state = self.store.backups().state(QUORUM_TIMEOUT).await?;
-        let known = memory.known.as_ref().filter(|_| !memory.is_damaged);
+        let known = if memory.is_damaged { None } else { memory.known.as_ref() };
         let Some(wanted) = state.filter(|state| known != Some(state)) else {
             uploader.num_uploads_skipped.increment();
             self.health().complete_at = Some(asked_at);
@@ -180,21 +195,27 @@ impl AutoBackups {
         }
         let Some(Current { name, state, made_at, bytes }) = outcome? else { return Ok(false) };
         self.record_in_manifest(&*bucket, &name).await;
-        let mut status = self.backup_status();
-        status.index = state.changed.index;
-        if status.name != prefix && prefix != self.location.name() {
+        let schedule = self.store.schedule();
+        let last = schedule.last(Duty::FullBackup);
+        let done = Outcome::Done(Progress { position: state.changed.index, ..Progress::default() });
+        if bytes.is_some() {
+            schedule.record(Duty::FullBackup, done, now, started.elapsed());
+        } else if last.position != state.changed.index || !last.error.is_empty() {
+            // The leader that made this backup hasn't recorded it.
+            schedule.record(Duty::FullBackup, done, made_at.unwrap_or(now), Duration::ZERO);
+        }
+        if self.backup_status().name != prefix && prefix != self.location.name() {
             tracing::warn!(
                 "{} belongs to another cluster, so the backups of this one go to {prefix}",
                 self.location.name()
             );
         }
-        status.name = prefix;
+        self.backup_status().name = prefix;
         if let Some(bytes) = bytes {
             let took = started.elapsed();
             let size = go::bytes::friendly(bytes);
             tracing::info!("completed auto upload of {size} to {} in {}", self.location, go::Duration::from_std(took));
-            status.uploaded_at = Some(now);
-            status.took = took;
+
             uploader.num_uploads_ok.increment();
             uploader.last_upload_bytes.set(bytes as i64);
             uploader.total_upload_bytes.add(bytes as usize);
@@ -204,7 +225,7 @@ impl AutoBackups {
             // Daily backups are made slightly less than a day apart. Without this margin, the daily verification
             // wouldn't be due yet.
             let margin = if self.job.settings.is_daily { DAY / 4 } else { Duration::ZERO };
-            if memory.verified.as_ref().is_none_or(|(at, _)| at.elapsed() + margin >= self.job.settings.verify) {
+            if memory.verified.is_none() || schedule.due_in(Duty::Verification).is_none_or(|time| time <= margin) {
                 memory.unverified = Some(name.clone());
             }
             memory.is_damaged = false;
@@ -302,11 +323,21 @@ impl AutoBackups {
         }
     }
 
+    fn record_failed(&self, duty: Duty, failure: &Failure) {
+        self.store.schedule().record(
+            duty,
+            Outcome::Failed(failure.to_string()),
+            self.world.clock.now(),
+            Duration::ZERO,
+        );
+    }
+
     async fn verify(&self, name: String, memory: &mut BackupMemory) -> Result<(), Failure> {
         let uploader = &self.metrics.uploader;
         let began = Instant::now();
         if let Err(error) = self.try_restore(&name).await {
             uploader.num_verifications_fail.increment();
+            self.record_failed(Duty::Verification, &error);
             // A recovery can't read a backup in cold storage, so such a backup counts as damaged.
             if matches!(error, Failure::Read(fetch::Error::Damaged(_) | fetch::Error::Store(Error::Cold(_)))) {
                 self.backup_status().damaged = Some(format!("{name}: {error}"));
@@ -318,14 +349,17 @@ impl AutoBackups {
         }
         uploader.num_verifications_ok.increment();
         memory.replaced = None;
-        memory.verified = Some((Instant::now(), name));
+        memory.verified = Some(name);
         memory.unverified = None;
         let took = began.elapsed();
         uploader.last_verification_ms.set(took.as_millis() as i64);
-        let mut status = self.backup_status();
-        status.verified_at = Some(self.world.clock.now());
-        status.verification_took = took;
-        status.damaged = None;
+        self.store.schedule().record(
+            Duty::Verification,
+            Outcome::Done(Progress::default()),
+            self.world.clock.now(),
+            took,
+        );
+        self.backup_status().damaged = None;
         Ok(())
     }
 
@@ -347,8 +381,12 @@ impl AutoBackups {
     /// Reads a backup back if that is due.
     async fn check(&self, is_new: bool, memory: &mut BackupMemory) {
         // Without changes there are no new backups to check, so the newest one is read back again.
-        let last = memory.verified.as_ref().map(|(at, _)| *at).or(memory.begun);
-        if !is_new && (self.rounds.is_open() || last.is_some_and(|at| at.elapsed() >= self.job.settings.verify)) {
+        // One that is known to be damaged isn't downloaded every minute.
+        let schedule = self.store.schedule();
+        let age = self.world.clock.now().abs_diff(UnixTime::from_millis(schedule.last(Duty::Verification).ran_ms));
+        let is_due = schedule.due_in(Duty::Verification) == Some(Duration::ZERO)
+            && (self.damaged_backup().is_none() || age >= self.job.settings.verify);
+        if !is_new && (self.rounds.is_open() || is_due) {
             memory.unverified = self.health().newest.first().cloned();
         }
         if self.capabilities().may_read
@@ -356,7 +394,7 @@ impl AutoBackups {
         {
             let failure = self.verify(name, memory).await.err();
             self.record(
-                Duty::Check,
+                Upkeep::Check,
                 failure.map(|why| format!("cannot read the backup back from {}: {why}", self.location)),
             );
         }
@@ -387,12 +425,14 @@ impl AutoBackups {
         clusters.dedup();
         let expired = memory.catalogue.expired(&clusters, self.job.settings.keep);
         let newest = line.backups.first().map(|stamp| full_backup::stamped(&prefix, stamp));
-        if let Some(newest) =
-            newest.clone().filter(|_| !expired.is_empty() && memory.verified.is_none() && !memory.is_damaged)
+        if !expired.is_empty()
+            && memory.verified.is_none()
+            && !memory.is_damaged
+            && let Some(newest) = newest.clone()
         {
             self.verify(newest, memory).await?;
         }
-        let Some((_, verified)) = &memory.verified else { return Ok(()) };
+        let Some(verified) = &memory.verified else { return Ok(()) };
         for name in expired.iter().filter(|name| Some(*name) != newest.as_ref() && *name != verified) {
             // If a backup is locked, its removal is retried after the next upload.
             remove_unless_locked(&*bucket, name).await?;
@@ -441,7 +481,7 @@ impl Job for AutoBackups {
         if is_ours && !memory.is_cleaned_up && self.job.settings.keep != Keep::All && self.capabilities().may_read {
             let failure = self.clean_up(memory).await.err();
             self.record(
-                Duty::Removal,
+                Upkeep::Removal,
                 failure.map(|why| format!("cannot remove old backups from {}: {why}", self.location)),
             );
         }
@@ -462,6 +502,7 @@ impl Job for AutoBackups {
             uploader.num_sum_get_fail.increment();
         }
         uploader.num_uploads_fail.increment();
+        self.record_failed(Duty::FullBackup, failure);
     }
 
     fn removed_message(name: &str) -> String {

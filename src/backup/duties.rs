@@ -11,7 +11,7 @@ pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 /// What a publisher does besides uploading. The last result of each duty is kept separately, so that the result of one
 /// duty can neither hide nor prolong the failure of another.
 #[derive(Clone, Copy)]
-pub enum Duty {
+pub enum Upkeep {
     /// Reading objects back, and looking for gaps.
     Check,
     /// Removing what has expired (retention).
@@ -29,8 +29,10 @@ pub(crate) struct PublisherStatus {
     pub error: Option<UploadError>,
     /// Whether the last upload has failed because the object store is full.
     pub is_full: bool,
-    /// For each [`Duty`], why it has failed the last time.
-    pub duty_errors: [Option<String>; 2],
+    /// Whether somebody has removed one of the newest objects, and no round has succeeded since.
+    pub has_lost_objects: bool,
+    /// For each [`Upkeep`], why it has failed the last time.
+    pub upkeep_errors: [Option<String>; 2],
     /// Whether the object store enforces the conditions of all kinds of writes. `None` until they have been tried.
     pub enforces_conditions: Option<bool>,
     /// `None` until the object store was tested.

@@ -15,7 +15,7 @@ const GZIP_HAS_CHECKSUM: u8 = 2;
 /// Puts the `labels` into the gzip header in `first`, the first bytes of a backup. A backup that isn't compressed is
 /// returned unchanged.
 pub(crate) fn embed(labels: &Labels, first: Vec<u8>) -> Vec<u8> {
-    let Some((header, rest)) = first.split_at_checked(GZIP_HEADER_BYTES).filter(|_| first.starts_with(&PLAIN_GZIP))
+    let (true, Some((header, rest))) = (first.starts_with(&PLAIN_GZIP), first.split_at_checked(GZIP_HEADER_BYTES))
     else {
         return first;
     };

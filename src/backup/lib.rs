@@ -34,6 +34,7 @@ mod promotion;
 pub mod recovery;
 mod requests;
 pub mod restore;
+mod scheduled;
 pub mod store_errors;
 mod target;
 pub mod time_travel;

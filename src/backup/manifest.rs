@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::archive::timelines::{self, Timeline};
+use crate::archive::view;
 use crate::document::{self, Document};
 use crate::fetch::Error;
 use crate::identity;
@@ -65,8 +66,6 @@ pub(crate) struct Line {
     pub shares: BTreeSet<String>,
     /// The keys of its objects, the oldest first. Empty if none is known to be encrypted.
     pub keys: Vec<KeyPeriod>,
-    /// How far the weekly scrub has come: the last object of pages that was reread to detect bit rot.
-    pub scrubbed: String,
 }
 
 /// The public keys with which the objects of a timeline are encrypted, from the log entry `from` on.
@@ -127,11 +126,11 @@ pub async fn all_timelines(bucket: &dyn Bucket, name: &str) -> Result<Vec<Descri
         let recorded = line.recorded(&archive);
         let listed = all.iter().position(|other| other.timeline.directory == recorded.directory);
         let is_listed = listed.is_some();
-        let mut timeline = match listed {
+        let timeline = match listed {
             Some(at) => all.remove(at).timeline,
             None => Timeline::new(&recorded.directory),
         };
-        timeline.add_recorded(bucket, recorded).await?;
+        let timeline = view::complete(bucket, timeline, &recorded).await?;
         if is_listed || !timeline.bases.is_empty() {
             all.push(Described { timeline, notes: line.notes() });
         }

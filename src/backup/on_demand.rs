@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::archive::archiver::Archiver;
 use super::backup_state::AutoBackups;
-use super::duties::{Duty, QUORUM_TIMEOUT};
+use super::duties::{QUORUM_TIMEOUT, Upkeep};
 use super::lineage::rule::{Verdict, decide};
 use rqlite_store::backup::DatabaseState;
 
@@ -93,8 +93,10 @@ impl AutoBackups {
     /// Checks that a recovery would get the `wanted` state or a later one. If `is_full` is set, also checks that the
     /// full backup has that state.
     async fn check_recovery(&self, wanted: &DatabaseState, is_full: bool) -> Result<(), Obstacle> {
-        let of_archive = self.archiver().and_then(|archiver| archiver.open_gap().or(archiver.duty_error(Duty::Check)));
-        if let Some(why) = of_archive.or(self.duty_error(Duty::Check).filter(|_| is_full)) {
+        let of_archive =
+            self.archiver().and_then(|archiver| archiver.open_gap().or(archiver.upkeep_error(Upkeep::Check)));
+        let of_backup = if is_full { self.upkeep_error(Upkeep::Check) } else { None };
+        if let Some(why) = of_archive.or(of_backup) {
             return Err(Obstacle::Lacking(why));
         }
         let lacking = |why: &dyn ToString| Obstacle::Lacking(why.to_string());

@@ -15,8 +15,8 @@ const SLOWDOWN_MAX: u32 = 30;
 pub(crate) struct Pace {
     store: Store,
     interval_max: Duration,
-    /// How many bytes of commands the node had applied at `active_at`.
-    command_bytes: u64,
+    /// The cluster's activity at `active_at`.
+    activity: [u64; 2],
     active_at: Instant,
     checked_at: Instant,
 }
@@ -26,14 +26,14 @@ impl Pace {
     pub(crate) fn new(store: &Store, interval: Duration) -> Self {
         let interval_max = interval.saturating_mul(SLOWDOWN_MAX);
         let now = Instant::now();
-        Self { store: store.clone(), interval_max, command_bytes: 0, active_at: now, checked_at: now }
+        Self { store: store.clone(), interval_max, activity: [0; 2], active_at: now, checked_at: now }
     }
 
     /// Whether to check now.
     pub(crate) fn is_due(&mut self) -> bool {
-        let command_bytes = self.store.archive().command_bytes();
-        if command_bytes != self.command_bytes || !self.store.is_leader() {
-            self.command_bytes = command_bytes;
+        let activity = self.store.archive().activity();
+        if activity != self.activity || !self.store.is_leader() {
+            self.activity = activity;
             self.active_at = Instant::now();
         }
         let is_due = self.checked_at.elapsed() >= self.interval_max.min(self.idle() / 2);

@@ -16,7 +16,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::duties::{Duty, PublisherStatus, UploadError};
+use super::duties::{PublisherStatus, Upkeep, UploadError};
 use super::failure::Failure;
 use super::lineage::recorder::Recorder;
 use super::manifest::keeper::Keeper;
@@ -126,17 +126,19 @@ impl<T> Publisher<T> {
     }
 
     /// Records the result of a duty, and logs a failure that is new.
-    pub(crate) fn record(&self, duty: Duty, error: Option<String>) {
-        let before = std::mem::replace(&mut self.health().duty_errors[duty as usize], error.clone());
-        if let Some(error) = error.filter(|_| before.is_none()) {
+    pub(crate) fn record(&self, duty: Upkeep, error: Option<String>) {
+        let before = std::mem::replace(&mut self.health().upkeep_errors[duty as usize], error.clone());
+        if before.is_none()
+            && let Some(error) = error
+        {
             tracing::warn!("{error}");
         }
     }
 
     /// Returns why a duty has failed when it was last done, if this node still publishes.
-    pub fn duty_error(&self, duty: Duty) -> Option<String> {
+    pub fn upkeep_error(&self, duty: Upkeep) -> Option<String> {
         let health = self.health();
-        health.begun.and(health.duty_errors[duty as usize].clone())
+        health.begun.and(health.upkeep_errors[duty as usize].clone())
     }
 
     pub(crate) fn health(&self) -> MutexGuard<'_, PublisherStatus> {
@@ -207,10 +209,14 @@ where
     /// Runs a `duty` that never ends. After a panic it begins again, while the other duties go on undisturbed.
     pub(crate) async fn keep_running<'a>(&self, duty: impl Fn() -> BoxFuture<'a, ()>) {
         while let Err(Panicked) = contained(duty()).await {
-            self.metrics.uploader.num_panics.increment();
-            tracing::error!("a bug has ended a duty of the automatic backups; it begins again in {PANIC_PAUSE:?}");
-            sleep(PANIC_PAUSE).await;
+            self.pause_after_panic().await;
         }
+    }
+
+    pub(crate) async fn pause_after_panic(&self) {
+        self.metrics.uploader.num_panics.increment();
+        tracing::error!("a bug has ended a duty of the automatic backups; it begins again in {PANIC_PAUSE:?}");
+        sleep(PANIC_PAUSE).await;
     }
 
     async fn publish(&self, interval: Duration, mut memory: <Self as Job>::Memory) {
@@ -244,6 +250,7 @@ where
                     outcome.as_ref().is_err_and(|failure| failure.store_error().is_some_and(is_full));
                 if outcome.is_ok() {
                     self.rounds.serve(asked);
+                    self.health().has_lost_objects = false;
                 }
             }
             let now = Instant::now();
@@ -255,11 +262,12 @@ where
                     Self::forget(&mut memory);
                     let mut health = self.health();
                     health.begun = None;
+                    health.has_lost_objects = false;
                     health.newest.clear();
-                    health.duty_errors = Default::default();
+                    health.upkeep_errors = Default::default();
                     health.error.take_if(|error| error.is_outage);
                 }
-                Ok(()) if self.duty_error(Duty::Check).or(self.duty_error(Duty::Removal)).is_none() => {}
+                Ok(()) if self.upkeep_error(Upkeep::Check).or(self.upkeep_error(Upkeep::Removal)).is_none() => {}
                 Ok(()) => {
                     due = next.min(now + backoff);
                     backoff = BACKOFF_MAX.min(backoff * 2);
@@ -304,6 +312,7 @@ where
                 // If a round has uploaded newer objects during the check, the missing object doesn't matter any more.
                 Ok(Some(gone)) if self.health().newest == newest => {
                     self.health().newest.clear();
+                    self.health().has_lost_objects = true;
                     self.report(&Self::removed_message(gone));
                     self.store_changed.notify_one();
                 }

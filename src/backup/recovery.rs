@@ -89,7 +89,7 @@ pub fn open<'a>(
     received: &'a mut u64,
     on_progress: OnProgress<'a>,
 ) -> BoxFuture<'a, Result<Recovered, RestoreError>> {
-    let access = Access::OnDemand { local: None, lost: Default::default(), part: None };
+    let access = Access::OnDemand { local: None, lost: Default::default(), course: Default::default() };
     recover_with(world, http, settings, access, directory, received, on_progress)
 }
 
@@ -254,7 +254,9 @@ pub async fn standings(bucket: &dyn Bucket, settings: &Restore) -> Result<BTreeM
             {
                 "the current timeline, which a recovery takes"
             }
-            Verdict::Ask(lines) if lines.contains(&line) => "it has writes that another line lacks, so a recovery asks",
+            Verdict::Ask(lines) if lines.contains(&line) => {
+                "it has writes that another cluster lacks, so a recovery asks"
+            }
             _ => "an earlier timeline",
         };
         standings.insert(timeline.to_string(), format!("cluster {}: {standing}", line.cluster));
@@ -307,7 +309,7 @@ async fn from_backup(
         (None, _, error) => RestoreError::context(no_backup, error),
     })?;
     // The object may have lost its metadata. Then the labels from its gzip header or from the manifest are used.
-    let known = backup.and_then(|backup| backup.labels.clone()).filter(|_| identity::state(&labels).is_none());
+    let known = if identity::state(&labels).is_none() { backup.and_then(|backup| backup.labels.clone()) } else { None };
     let labels = known.unwrap_or(labels);
     let state = format!("{name}, {}", identity::describe(location, &labels));
     let until = identity::time(&labels);
@@ -342,7 +344,7 @@ async fn from_timeline(recovery: &mut Replaying<'_>, tail: &TimelineEnd) -> Resu
     recovery.replay(timeline, &timeline.bases, index).await.map(from_archive)
 }
 
-fn from_archive(Restored { path, file, timeline, index, time, passed_over }: Restored) -> Recovered {
+fn from_archive(Restored { path, file, timeline, index, time, passed_over, .. }: Restored) -> Recovered {
     let state = format!("the state of timeline {timeline} after log entry {index}");
     let origin = Origin { end: Some(TimelineEntry { timeline, index }), ..Origin::default() };
     let warnings = Vec::from_iter(passed_over.map(|why| format!("{why}; an older base backup has served instead")));

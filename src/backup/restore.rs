@@ -229,7 +229,8 @@ impl Restore {
             downloaded => return downloaded,
         };
         let alternatives = recovery::alternatives(&self.world, &self.http, &self.settings).await;
-        for alternative in alternatives.iter().filter(|_| self.settings.continue_on_failure) {
+        let acceptable = if self.settings.continue_on_failure { &alternatives[..] } else { &[] };
+        for alternative in acceptable {
             tracing::error!(
                 "auto-restore: {why}; trying an older state, because continue_on_failure is set: {alternative}"
             );

@@ -17,22 +17,22 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::archive::ancestry::{Ancestor, Ancestry};
 use super::archive::archiver::{Archiver, has_begun};
-use super::archive::ranges::{Range, ranges};
 use super::archive::restore::{Access, LocalPages, LostObjects, RecoveryPoint, Replaying, Restored};
 use super::archive::timelines::is_paged;
-use super::error::Cause;
+use super::error::{Cause, RestoreError};
 use super::store_errors::explain;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::panics::{Panicked, contained};
 use rqlite_base::world::{World, spawn};
 use rqlite_db::temporary::TemporaryDirectory;
 use rqlite_objects::{Bucket, Http, Location};
-use rqlite_store::Store;
+use rqlite_store::course::Course;
 use rqlite_store::points::DatedEntry;
-use rqlite_store::replay::PartOfEntry;
 use rqlite_store::time_travel::{self, DatabaseCopy, RECENT, Source};
 use rqlite_store::writes::AppliedEnd;
+use rqlite_store::{self as store, Store};
 
 /// Maximum number of open recovery points. Opened files have a separate limit of the same size, because a file that was
 /// evicted can't be fetched again.
@@ -74,6 +74,13 @@ fn failed(error: impl Into<Cause>) -> Error {
     Error::Failed(error.into().into())
 }
 
+fn not_inherited(timeline: &str) -> Error {
+    Error::Unknown(format!(
+        "this recovery point isn't in the past of this database, but timeline {timeline} has it. Read it with \
+         `rqlited -restore-from SETTINGS -at {timeline}/POINT`"
+    ))
+}
+
 /// The cached copies of one node.
 #[derive(Default)]
 pub struct TimeTravelCache {
@@ -88,8 +95,7 @@ pub struct TimeTravelCache {
 #[derive(Clone, PartialEq)]
 struct Key {
     at: RecoveryPoint,
-    /// Set if only a part of the last entry is applied.
-    part: Option<PartOfEntry>,
+    course: Course,
 }
 
 struct CachedCopy {
@@ -115,7 +121,7 @@ impl TimeTravelCache {
         point: RecoveryPoint,
         wait_max: Duration,
     ) -> Result<Arc<DatabaseCopy>, Error> {
-        let point = Key { at: point, part: source.part };
+        let point = Key { at: point, course: source.course.clone() };
         let mut state = self.state(source, point)?;
         let done = timeout(wait_max, state.wait_for(|state| matches!(state, CopyState::Done(_)))).await;
         if done.is_ok_and(|state| state.is_err()) {
@@ -131,7 +137,7 @@ impl TimeTravelCache {
     /// Caches the copy of a file that a client has opened, in the same way as the copy of a recovery point.
     pub fn hold(self: &Arc<Self>, store: &Store, copy: DatabaseCopy) -> Result<(), Error> {
         let at = RecoveryPoint::Entry { timeline: copy.point.timeline.clone(), index: copy.point.index };
-        let point = Key { at, part: None };
+        let point = Key { at, course: Course::default() };
         let state = add(&mut self.cached(), &point, CopyState::Done(Ok(Arc::new(copy))))?;
         spawn(self.clone().evict_when_idle(store.clone(), point, state));
         Ok(())
@@ -139,7 +145,7 @@ impl TimeTravelCache {
 
     /// Returns the copy of a file.
     pub fn held(&self, point: &RecoveryPoint) -> Result<Arc<DatabaseCopy>, Error> {
-        match used(&mut self.cached(), &Key { at: point.clone(), part: None }).map(|state| state.borrow().clone()) {
+        match used(&mut self.cached(), &Key { at: point.clone(), course: Course::default() }).map(|state| state.borrow().clone()) {
             Some(CopyState::Done(copy)) if !copy.as_ref().is_ok_and(|copy| copy.failure().is_some()) => copy,
             _ => Err(Error::Unknown(
                 "this file isn't open any more: nobody has used it for ten minutes, its space was needed, or another node leads".into(),
@@ -171,7 +177,10 @@ impl TimeTravelCache {
     /// Restores a copy, and caches it.
     async fn make(self: Arc<Self>, source: CopySource, point: Key, state: watch::Sender<CopyState>) {
         let copy = contained(Box::pin(source.copy(&self, &point.at, &state))).await;
-        let copy = copy.unwrap_or_else(|panicked| Err(panicked.into()));
+        let mut copy = copy.unwrap_or_else(|panicked| Err(panicked.into()));
+        if let (Ok(copy), Some(narrowing)) = (&mut copy, &point.course.narrowing) {
+            (copy.point.index, copy.point.time) = (narrowing.first.index - 1, None);
+        }
         if let Err(error @ Error::Failed(_)) = &copy {
             tracing::warn!("a time-travel query has failed: {error}");
         }
@@ -228,8 +237,7 @@ pub struct CopySource {
     store: Store,
     /// `None`: this node has no log archive.
     archive: Option<(Http, Location)>,
-    /// Set if only a part of the last entry is to be applied.
-    pub part: Option<PartOfEntry>,
+    pub course: Course,
     /// Whether the client has asked for a named recovery point. A name outlives the cluster that has given it, so its
     /// recovery point may be in any timeline.
     pub is_named: bool,
@@ -241,7 +249,7 @@ impl CopySource {
             world: world.clone(),
             store: store.clone(),
             archive: archiver.map(|archiver| (archiver.http.unlimited(), archiver.location.clone())),
-            part: None,
+            course: Course::default(),
             is_named: false,
         }
     }
@@ -259,9 +267,16 @@ impl CopySource {
         }
         self.store.free_space().ensure_space_for_layer().map_err(failed)?;
         let AppliedEnd { timeline, .. } = self.store.log().applied_end();
+        let restored_ms = if self.archive.is_some() { self.store.archive().times().restored_ms } else { 0 };
         let own_name = own_timeline(&timeline);
         let is_own = |name: &str| Source::of(name).is_own_log(own_name);
         let index = match point {
+            // Until its recovery, this cluster's own log has only an empty database.
+            RecoveryPoint::Time { time, .. }
+                if (time.as_millis() + 1..=self.world.clock.now().as_millis()).contains(&restored_ms) =>
+            {
+                None
+            }
             RecoveryPoint::Time { timeline: wanted, time }
                 if wanted.as_deref().is_none_or(|name| Source::of(name) == Source::Recent) =>
             {
@@ -273,18 +288,22 @@ impl CopySource {
         // The node's own files are used only if it keeps a recent past or an archive. Otherwise a recovery point would
         // work now, but disappear with the next checkpoint.
         let has_recent_past = self.store.time_travel().has_recent_past();
-        if let Some(index) = index.filter(|_| has_recent_past || has_begun(&timeline)) {
+        if let Some(index) = index
+            && (has_recent_past || has_begun(&timeline))
+        {
             let _replaying = cache.recent_lock.lock().await;
-            match self.store.time_travel().restore_recent(own_name, index, self.part).await {
+            match self.store.time_travel().restore_recent(own_name, index, &self.course).await {
                 Ok(Some(copy)) => return Ok(copy),
                 Ok(None) => {}
+                Err(store::Error::Refused(why)) => return Err(Error::Unknown(why)),
                 Err(error) if self.archive.is_none() => return Err(failed(error)),
                 Err(error) => tracing::debug!("cannot restore log entry {index} without the log archive: {error}"),
             }
         }
         let Some(archive) = &self.archive else { return Err(self.not_recent(point)) };
         let _replaying = cache.archive_lock.lock().await;
-        let (bucket, range, point) = self.find(archive, point, &timeline, index).await?;
+        let (bucket, ancestor, point) = self.find(archive, point, &timeline, index).await?;
+        let range = &ancestor.range;
         if !range.timeline.bases.iter().all(|base| is_paged(&base.object.name)) {
             self.store.free_space().ensure_space_for_copy().map_err(failed)?;
         }
@@ -295,14 +314,25 @@ impl CopySource {
             world: &self.world,
             bucket: &bucket,
             directory: directory.path(),
-            access: &Access::OnDemand { local: Some(local), lost: cache.lost.clone(), part: self.part },
+            access: &Access::OnDemand { local: Some(local), lost: cache.lost.clone(), course: self.course.clone() },
             received: &mut 0,
             on_progress: &mut |message: &str| drop(state.send_replace(CopyState::Preparing(message.into()))),
         };
-        let Restored { file, timeline, index, time, .. } =
-            replaying.restore_in(&range, &point).await.map_err(failed)?;
+        let Restored { file, timeline, index, time, narrowed, .. } = match replaying.restore_in(range, &point).await {
+            Err(RestoreError::Replay(store::Error::Refused(why)) | RestoreError::NotFound(why))
+                if self.course.narrowing.is_some() =>
+            {
+                return Err(Error::Unknown(why));
+            }
+            restored => restored.map_err(failed)?,
+        };
+        if !ancestor.shares(index) {
+            return Err(not_inherited(&timeline));
+        }
         let point = time_travel::RestoredPoint { timeline, index, time: Some(time) };
-        self.store.time_travel().open_copy(directory, &file, point).map_err(failed)
+        let mut copy = self.store.time_travel().open_copy(directory, &file, point).map_err(failed)?;
+        copy.narrowed = narrowed;
+        Ok(copy)
     }
 
     /// Returns the error of a node without a log archive for a recovery point that isn't in its recent past.
@@ -330,7 +360,7 @@ impl CopySource {
     }
 
     /// Finds a recovery point with the same state as `wanted`, and returns it with its timeline. Only this cluster's
-    /// own timelines are searched, unless the point has a name, because other clusters may use the same location.
+    /// ancestry is searched, unless the point has a name, because other clusters may use the same location.
     /// `index` is the entry of the recovery point, if it is known to be in the current `timeline`.
     async fn find(
         &self,
@@ -338,7 +368,7 @@ impl CopySource {
         wanted: &RecoveryPoint,
         timeline: &str,
         index: Option<u64>,
-    ) -> Result<(Arc<dyn Bucket>, Range, RecoveryPoint), Error> {
+    ) -> Result<(Arc<dyn Bucket>, Ancestor, RecoveryPoint), Error> {
         let mut candidates = vec![wanted.clone()];
         // The last writes may not be in the archive yet. The archive also covers a time only once something was written
         // after it, so the entry is looked up by its index.
@@ -351,27 +381,23 @@ impl CopySource {
             candidates
                 .splice(..0, [index, changed].map(|index| RecoveryPoint::Entry { timeline: timeline.into(), index }));
         }
-        let (bucket, ranges, _) =
-            ranges(http, location).await.map_err(|error| failed(explain(&self.world, location, error.into())))?;
-        let own = if self.is_named { ranges.iter().collect() } else { own(&ranges, timeline) };
+        let read = Ancestry::read(http, location, &self.store).await;
+        let (bucket, Ancestry { ancestors, all }) =
+            read.map_err(|error| failed(explain(&self.world, location, error.into())))?;
+        let own = if self.is_named { all.iter().cloned().map(Ancestor::whole).collect() } else { ancestors };
         for candidate in &candidates {
-            if let Some(range) = own.iter().find(|range| range.has(candidate)) {
-                return Ok((bucket.into(), (*range).clone(), candidate.clone()));
-            }
-            // The first base backup of a timeline may end with entries that changed nothing. It therefore also holds
-            // the state after each entry since its last change.
-            if let RecoveryPoint::Entry { timeline, index } = candidate
-                && let Some(range) = own.iter().find(|range| range.timeline.name == *timeline)
-                && (range.base.changed..range.first.index).contains(index)
+            if let Some((ancestor, point)) = own.iter().find_map(|ancestor| Some((ancestor, ancestor.find(candidate)?)))
             {
-                let first = RecoveryPoint::Entry { timeline: timeline.clone(), index: range.first.index };
-                return Ok((bucket.into(), (*range).clone(), first));
+                return Ok((bucket.into(), ancestor.clone(), point));
             }
+        }
+        if let Some(other) = all.iter().find(|range| range.has(wanted)) {
+            return Err(not_inherited(&other.timeline.name));
         }
         if own.is_empty() {
             return Err(Error::Unknown("the log archive has only just begun".into()));
         }
-        let points: Vec<String> = own.iter().map(|range| range.describe()).collect();
+        let points: Vec<String> = own.iter().map(|ancestor| ancestor.range.describe()).collect();
         Err(Error::Unknown(format!("the log archive doesn't have this recovery point. It has:\n{}", points.join("\n"))))
     }
 }
@@ -379,17 +405,4 @@ impl CopySource {
 /// Returns the name under which clients get the recovery points of the cluster's own log, whose timeline is `timeline`.
 pub fn own_timeline(timeline: &str) -> &str {
     if has_begun(timeline) { timeline } else { RECENT }
-}
-
-/// Returns the timeline `name` and its predecessors, the newest first.
-fn own<'a>(ranges: &'a [Range], name: &str) -> Vec<&'a Range> {
-    let mut own = Vec::<&Range>::new();
-    let mut name = name;
-    while let Some(range) = ranges.iter().find(|range| range.timeline.name == name)
-        && own.len() < ranges.len()
-    {
-        own.push(range);
-        name = &range.base.previous.timeline;
-    }
-    own
 }

@@ -91,7 +91,9 @@ impl<'a> Upload<'a> {
 
         let format = if settings.vacuum { Format::Vacuumed } else { Format::Binary };
         let options = Options { format, compress: settings.compress, noleader: false, timeout: QUORUM_TIMEOUT };
-        if let Some(rested_at) = self.memory.rested_at.take().filter(|_| !self.backups.rounds.is_open()) {
+        if let Some(rested_at) = self.memory.rested_at.take()
+            && !self.backups.rounds.is_open()
+        {
             sleep_until(rested_at).await;
         }
         let Some(SealedBackup { state, seal, backup }) = store.backups().sealed_backup(options).await? else {

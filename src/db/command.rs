@@ -1,6 +1,7 @@
 //! The content of log entries: the generated protobuf messages, and their encoding. This module knows neither Raft nor
 //! SQLite.
 
+pub mod selection;
 pub mod undone;
 pub mod writes;
 
@@ -21,7 +22,7 @@ pub use generated::{
     Author, Barrier, Boot, Capture, Command, Distrust, Inspect, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit,
     LoadContent, Parameter, Recompute, RowCounts, Settings, Statement, Step, StreamState, Transaction,
 };
-pub use generated::{Outline, Rowids, Undo, Vacuum, VacuumPlace, command::Kind, parameter::Value};
+pub use generated::{DutyRecord, Outline, Rowids, Saved, Undo, Vacuum, VacuumPlace, command::Kind, parameter::Value};
 pub use statements::{Borrowed, Execute, Statements};
 
 /// Maximum size in bytes of a request's body with SQL statements. It is defined here because limits in several crates

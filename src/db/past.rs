@@ -7,7 +7,9 @@ mod file;
 pub(crate) mod present;
 mod recent;
 mod run;
+mod versions;
 
 pub use file::DatabaseFile;
 pub use recent::{Changes, Describe, Point, RecentPast};
 pub(crate) use recent::{Overwrite, Replaced};
+pub use versions::Versions;

@@ -1,12 +1,15 @@
 //! The replicated state that isn't in the database itself. Each checkpoint stores it in `db.state`.
 
+use std::sync::Arc;
+
 use prost::Message;
 
 use super::attestation::Digest;
 use super::convert;
-use super::runs::Runs;
+use super::runs::{self, Runs};
 use super::types::{LogId, StoredMembership, proto};
 use rqlite_base::format_version;
+use rqlite_db::command::{DutyRecord, Saved};
 use rqlite_peer::identity::ClusterInfo;
 
 /// The replicated state outside the database, as of `last_applied`.
@@ -71,9 +74,61 @@ pub struct Applied {
     pub began_with: String,
     /// The location in an object store that is known to have had backups of this cluster.
     pub backup_location: String,
+    /// The last run of each periodic duty.
+    pub duties: Arc<[DutyRecord]>,
+    pub times: Times,
 }
 
+/// Times of entries, in milliseconds since 1970. Each is 0 if there is no such entry, and before format version 9.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Times {
+    /// When the cluster began to keep a schedule. A duty that has never run counts from here.
+    pub scheduled_ms: u64,
+    /// The oldest write of a client that the object store lacks.
+    pub unsaved_ms: u64,
+    /// The load with which `-auto-restore` has given the cluster its database.
+    pub restored_ms: u64,
+}
+
+/// The names of the duties that the state machine knows about.
+pub const FULL_BACKUP: &str = "full_backup";
+pub const INSPECTION: &str = "inspection";
+
 impl Applied {
+    /// Returns what the database began with. Before format version 9, only the last load is known.
+    pub fn origin(&self) -> &str {
+        if self.format_version >= runs::FORMAT_VERSION { &self.began_with } else { &self.loaded_sha256 }
+    }
+
+    /// Notes an entry that was applied. `write` is as for [`Runs::note`].
+    pub(crate) fn note_entry(&mut self, log_id: LogId, write: Option<u64>) {
+        self.runs.note(log_id, write);
+        if write.is_some() && self.times.unsaved_ms == 0 {
+            self.times.unsaved_ms = self.time_ms;
+        }
+    }
+
+    pub(crate) fn note_saved(&mut self, Saved { index, time_ms }: Saved) {
+        if index >= self.runs.last_write() {
+            self.times.unsaved_ms = 0;
+        } else if self.times.unsaved_ms > 0 {
+            self.times.unsaved_ms = self.times.unsaved_ms.max(time_ms);
+        }
+    }
+
+    pub(crate) fn record_duty(&mut self, record: DutyRecord) {
+        let mut duties = self.duties.to_vec();
+        duties.retain(|other| other.duty != record.duty);
+        duties.push(record);
+        self.duties = duties.into();
+    }
+
+    /// Makes a comparison of the nodes' files due at once.
+    pub(crate) fn want_inspection(&mut self) {
+        let last = self.duties.iter().find(|record| record.duty == INSPECTION).cloned().unwrap_or_default();
+        self.record_duty(DutyRecord { duty: INSPECTION.into(), position: 0, is_unfinished: true, ..last });
+    }
+
     /// Encodes the state for `db.state`.
     pub fn encode(&self) -> Vec<u8> {
         proto::Applied::from(self).encode_to_vec()
@@ -123,6 +178,10 @@ impl From<&Applied> for proto::Applied {
             runs: applied.runs.to_vec(),
             began_with: applied.began_with.clone(),
             backup_location: applied.backup_location.clone(),
+            duties: applied.duties.iter().map(|record| record.encode_to_vec().into()).collect(),
+            scheduled_ms: applied.times.scheduled_ms,
+            unsaved_ms: applied.times.unsaved_ms,
+            restored_ms: applied.times.restored_ms,
         }
     }
 }
@@ -161,6 +220,12 @@ impl TryFrom<proto::Applied> for Applied {
             runs: message.runs.into(),
             began_with: message.began_with,
             backup_location: message.backup_location,
+            duties: message.duties.into_iter().map(DutyRecord::decode).collect::<Result<_, _>>()?,
+            times: Times {
+                scheduled_ms: message.scheduled_ms,
+                unsaved_ms: message.unsaved_ms,
+                restored_ms: message.restored_ms,
+            },
         })
     }
 }
@@ -202,7 +267,23 @@ mod tests {
             runs: Runs::before(Some(log_id(1, 2))),
             began_with: "first".into(),
             backup_location: "location".into(),
+            duties: [DutyRecord { ran_ms: 16, ..DutyRecord::default() }].into(),
+            times: Times { scheduled_ms: 17, unsaved_ms: 18, restored_ms: 19 },
         };
         assert_eq!(Applied::decode(&applied.encode()).unwrap(), applied);
+    }
+
+    #[test]
+    fn the_oldest_unsaved_write_moves_on_with_the_uploads() {
+        let mut applied = Applied::default();
+        for (index, write) in [(1, None), (2, Some(7)), (3, Some(7)), (4, None)] {
+            applied.time_ms = index * 100;
+            applied.note_entry(log_id(1, index), write);
+        }
+        // The last upload is a slow full backup, which the log archive has overtaken.
+        for (index, time_ms, unsaved_ms) in [(1, 150, 200), (2, 250, 250), (3, 350, 0), (2, 250, 0)] {
+            applied.note_saved(Saved { index, time_ms });
+            assert_eq!(applied.times.unsaved_ms, unsaved_ms, "{index}");
+        }
     }
 }

@@ -647,6 +647,10 @@ impl Machine {
         observed.statement_bytes = self.applied.statement_bytes;
         observed.timeline.clone_from(&self.applied.timeline);
         observed.archived = self.applied.archived;
+        observed.backup_location.clone_from(&self.applied.backup_location);
+        observed.duties = self.applied.duties.clone();
+        observed.times = self.applied.times;
+        self.applied.origin().clone_into(&mut observed.origin);
         let Applied { captures, changes, delivered, .. } = self.applied;
         observed.captures = captures;
         observed.changes = changes;

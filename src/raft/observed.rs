@@ -1,8 +1,12 @@
 //! A copy of the state machine's state for `/status` and other readers. The copy can be read while the writer's lane is
 //! busy.
 
+use std::sync::Arc;
+
+use super::applied::Times;
 use super::types::LogId;
 use rqlite_base::world::UnixTime;
+use rqlite_db::command::DutyRecord;
 
 /// State as of the last applied entry. This struct isn't replicated, and includes values that are local to this node,
 /// such as times.
@@ -61,4 +65,9 @@ pub struct Observed {
     /// The log archive's timeline that continues from this database, and the index of the last archived entry.
     pub timeline: String,
     pub archived: u64,
+    /// As in [`Applied`](super::applied::Applied).
+    pub backup_location: String,
+    pub origin: String,
+    pub duties: Arc<[DutyRecord]>,
+    pub times: Times,
 }

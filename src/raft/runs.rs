@@ -57,6 +57,11 @@ impl Runs {
         }
     }
 
+    /// Returns the index of the last write, or 0.
+    pub(crate) fn last_write(&self) -> u64 {
+        self.last.map_or(0, |run| run.written)
+    }
+
     /// Returns the runs, the oldest first.
     pub fn to_vec(&self) -> Vec<Run> {
         self.earlier.iter().copied().chain(self.last).collect()

@@ -580,6 +580,7 @@ async fn open(
         spawn(retire::watch(store.clone()));
     }
     spawn(checkpoint::watch(store.clone()));
+    spawn(store.schedule().clone().watch());
     spawn(maintenance::watch(store.clone()));
     spawn(attest::watch(store.clone()));
     spawn(store::damage::watch(store.clone()));

@@ -59,7 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     command!(".blobarray", "[on|off]", "Show setting, or set BLOB data display as byte arrays", set::blob_array),
     command!(".boot", "FILE", "Boot the node using a SQLite file read from FILE", async restore::boot),
     command!(".changes", "[on|off]", "Show setting, or set display of last insert ID after writes", set::changes),
-    command!(".compare", "[TABLE,...|--write INDEX]", "Preview .restore: compare with the recovery point of .at, a write or a range as in 57..90, --file FILE or --backup latest", async compare::compare),
+    command!(".compare", "[TABLE,...|--write INDEX]", "Preview .restore: compare with the recovery point of .at, a write or a range as in 57..90 (narrowed by --text, --user or --address), --file FILE or --backup latest", async compare::compare),
     command!(".consistency", "[none|weak|linearizable|strong]", "Show or set read consistency level", set::consistency),
     command!(".dump", "[FILE [TABLE,TABLE...]]", "Dump the database in SQL text to FILE, optionally limited to TABLEs", async backup::dump),
     command!(".exit", "", "Exit this program", exit),

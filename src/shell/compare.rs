@@ -120,14 +120,22 @@ struct RestoreTarget {
 impl RestoreTarget {
     /// Parses the names of tables, if there are any. They may follow `--write INDEX`, `--at POINT`, `--file FILE` or
     /// `--backup NAME`; the default is the recovery point of `.at`. A file or a backup is opened on the node right
-    /// away. `--beside NAME` may stand anywhere.
+    /// away. `--beside NAME` and the filters of a range may stand anywhere.
     async fn parse(session: &mut Session, argument: &str) -> Result<RestoreTarget, Error> {
-        let (first, rest) = split_at_option(argument, "--beside");
-        let (beside, rest) = names::option(rest, "--beside");
-        let mut target = Self::parse_source(session, format!("{first} {rest}").trim(), beside.is_some()).await?;
-        if let Some(name) = beside {
-            target.parameters += &format!("&beside={}", escape(&name));
-            target.description += &format!(" as {name}");
+        let mut argument = argument.to_string();
+        let mut options = Vec::new();
+        for (name, word) in [("text", "with"), ("user", "by"), ("address", "from"), ("beside", "as")] {
+            let option = format!("--{name}");
+            let (first, rest) = split_at_option(&argument, &option);
+            let (value, rest) = names::option(rest, &option);
+            options.extend(value.map(|value| (name, word, value)));
+            argument = format!("{first} {rest}");
+        }
+        let is_beside = options.iter().any(|(name, ..)| *name == "beside");
+        let mut target = Self::parse_source(session, argument.trim(), is_beside).await?;
+        for (name, word, value) in options {
+            target.parameters += &format!("&{name}={}", escape(&value));
+            target.description += &format!(" {word} {value}");
         }
         Ok(target)
     }

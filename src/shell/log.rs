@@ -16,7 +16,7 @@ use rqlite_base::escape;
 const WRITES: usize = 20;
 
 /// Options that filter writes. The node has parameters with the same names.
-const OPTIONS: [&str; 5] = ["from", "until", "table", "changed", "deleted"];
+const OPTIONS: [&str; 7] = ["from", "until", "table", "changed", "deleted", "user", "address"];
 
 /// Shows the latest writes that match the options and the text. The newest one comes last, right above the prompt.
 pub(crate) async fn log(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
@@ -80,8 +80,9 @@ fn local(time: &str) -> String {
 /// Returns a line about the write, and one for each statement.
 fn describe(write: &Value) -> String {
     let text = |key: &str| write[key].as_str().unwrap_or_default();
-    // `.restore --write` takes the number.
-    let mut lines = format!("write {}  {}  {}", write["index"], local(text("time")), text("kind"));
+    // `.restore --write` takes the number. That of an earlier timeline includes its name.
+    let number = write["write"].as_str().map_or_else(|| write["index"].to_string(), String::from);
+    let mut lines = format!("write {number}  {}  {}", local(text("time")), text("kind"));
     if !text("undone").is_empty() {
         // The tables follow below.
         let undone = text("undone").split("&table=").next().unwrap_or_default();
@@ -114,8 +115,7 @@ fn describe(write: &Value) -> String {
             parameters => format!("  {parameters}"),
         };
         let sql = statement["sql"].as_str().unwrap_or_default();
-        let request =
-            statement["request"].as_u64().map_or(String::new(), |request| format!("{}.{request}: ", write["index"]));
+        let request = statement["request"].as_u64().map_or(String::new(), |request| format!("{number}.{request}: "));
         lines += &format!("    {request}{}\n", escape::line(&format!("{sql}{parameters}")));
     }
     lines

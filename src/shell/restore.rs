@@ -23,7 +23,20 @@ pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Re
     // After `.at`, the argument names tables.
     let option = argument.and_then(|argument| argument.split_whitespace().next());
     if session.settings.recovery_point.is_some()
-        || matches!(option, Some("--at" | "--write" | "--file" | "--backup" | "--partial" | "--beside"))
+        || matches!(
+            option,
+            Some(
+                "--at"
+                    | "--write"
+                    | "--file"
+                    | "--backup"
+                    | "--partial"
+                    | "--beside"
+                    | "--text"
+                    | "--user"
+                    | "--address"
+            )
+        )
     {
         return compare::restore(session, argument).await;
     }

@@ -27,12 +27,12 @@ mod upkeep;
 pub use leadership::{gate, leader, role, timing};
 pub use lifecycle::{status, takeover};
 pub use membership::{members, reap, recovery, retire, settings, sqlite_upgrade};
-pub use past::{archive, changes, ids, origin, points, replay, time_travel, timeline, writes};
+pub use past::{archive, changes, course, ids, origin, points, replay, time_travel, timeline, writes};
 pub use statements::{
     consistency, execute, freshness, memory, precheck, query, request, stream, transaction, write_lock,
 };
 pub use transfers::{backup, load, upload};
-pub use upkeep::{attest, checkpoint, damage, free_space, maintenance};
+pub use upkeep::{attest, checkpoint, damage, free_space, maintenance, schedule};
 
 use std::path::PathBuf;
 use std::sync::Arc;

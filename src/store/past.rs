@@ -3,7 +3,9 @@
 
 pub mod archive;
 pub mod changes;
+pub mod course;
 pub mod ids;
+mod narrowing;
 pub mod origin;
 pub mod points;
 pub mod replay;

@@ -6,4 +6,5 @@ pub mod checkpoint;
 pub mod damage;
 pub mod free_space;
 pub mod maintenance;
+pub mod schedule;
 pub(crate) mod suspect;

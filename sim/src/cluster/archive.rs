@@ -311,7 +311,7 @@ async fn check_point(
     let location = config::backup(world, Path::new(CONFIG)).map_err(|error| error.to_string())?.location;
     let mut log = |line: &str| shared.trace.line(format_args!("archive {line}"));
     let access = if is_on_demand {
-        Access::OnDemand { local: None, lost: Default::default(), part: None }
+        Access::OnDemand { local: None, lost: Default::default(), course: Default::default() }
     } else {
         Access::Whole
     };

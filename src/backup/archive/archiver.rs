@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use futures::FutureExt;
 use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
@@ -19,8 +18,9 @@ use tokio::time::{Instant, timeout};
 use super::Settings;
 use super::pages::{ObjectId, Predecessor};
 use super::ranges::Range;
+use super::retention::collector::Collector;
 use super::timelines;
-use crate::duties::{Duty, QUORUM_TIMEOUT};
+use crate::duties::{QUORUM_TIMEOUT, Upkeep};
 use crate::failure::Failure;
 use crate::lineage::record::Place;
 use crate::manifest::keeper::OwnTimeline;
@@ -68,6 +68,10 @@ pub struct LogArchive {
     /// A base backup is due at once, unless the newest one contains the change with this index.
     wanted_change: AtomicU64,
     archive_status: Mutex<ArchiveStatus>,
+    pub(super) collector: Mutex<Collector>,
+    pub(super) shadow: super::shadow::Shadow, //SHADOW
+    /// What [`Archiver::directory`] was at the last scan of this process.
+    pub(super) scanned: Mutex<Option<Option<String>>>,
 }
 
 /// Values for /status.
@@ -119,8 +123,8 @@ pub(crate) struct Gaps {
     pub(crate) unbroken_from: Option<UnixTime>,
     /// The objects of pages that are lost or damaged.
     pub(crate) unsound: BTreeSet<ObjectId>,
-    /// How far the weekly scrub has come; see `Line::scrubbed`.
-    pub(crate) scrubbed: Option<String>,
+    /// The number of segments that were checked. `None` before the first check.
+    pub(crate) segments: Option<usize>,
 }
 
 /// What a leader remembers between rounds.
@@ -203,12 +207,15 @@ impl LogArchive {
             checks: Requests::default(),
             wanted_change: AtomicU64::new(0),
             archive_status: Mutex::default(),
+            collector: Mutex::default(),
+            scanned: Mutex::default(),
+            shadow: Default::default(), //SHADOW
         }
     }
 }
 
 impl Archiver {
-    /// Writes, scans and checks the archive. Never returns.
+    /// Writes the archive. Never returns.
     pub(crate) async fn watch(&self) {
         let every = self.job.settings.every;
         let memory = || ArchiveMemory {
@@ -219,11 +226,7 @@ impl Archiver {
             first_base: None,
             pages: PagesMemory::default(),
         };
-        tokio::join!(
-            self.run(every, self.check_interval(), memory),
-            self.keep_running(|| self.scan_periodically().boxed()),
-            self.keep_running(|| self.watch_gaps().boxed())
-        );
+        self.run(every, self.check_interval(), memory).await;
     }
 
     /// Returns the time between two checks that the newest objects still exist, while the cluster writes.
@@ -257,8 +260,16 @@ impl Archiver {
         status.proved = range.and_then(|range| range.proved);
     }
 
-    pub(super) fn scrubbed(&self) -> Option<String> {
-        self.archive_status().gaps.scrubbed.clone()
+    pub(crate) fn checked_segments(&self) -> Option<usize> {
+        self.archive_status().gaps.segments
+    }
+
+    /// If a gap keeps the newest writes from being restored, returns the last time that is known to be restorable, or 0.
+    pub(crate) fn broken_since(&self) -> Option<UnixTime> {
+        let open_gap = self.archive_status().gaps.open_gap;
+        open_gap
+            .map(|gap| gap.last_restorable.unwrap_or_default())
+            .or(self.health().has_lost_objects.then_some(UnixTime::EPOCH))
     }
 
     pub(super) fn unsound(&self) -> BTreeSet<ObjectId> {
@@ -301,6 +312,7 @@ impl Archiver {
         let mut status = self.archive_status();
         if status.timeline != at.timeline {
             status.gaps = Gaps::default();
+            self.store.schedule().wake();
         }
         if status.gaps.open_gap.take_if(|gap| gap.base_index < at.base.index).is_some() {
             status.gaps.unbroken_from = Some(at.time);
@@ -350,7 +362,7 @@ impl Archiver {
         if progress.fingerprint_since > at.base.index {
             // The SQLite fingerprint has changed. Later entries can't be replayed on the base backups of this timeline,
             // so the timeline is completed up to the change, and a new one begins.
-            self.upload_log(&*bucket, &mut at, progress.fingerprint_since).await?;
+            self.upload_log(&*bucket, &mut at, progress.fingerprint_since, None).await?;
             at = self
                 .begin(&*bucket, progress, TimelineEntry { timeline: at.timeline, index: at.next - 1 }, memory)
                 .await?;
@@ -358,9 +370,9 @@ impl Archiver {
         if at.next > progress.changed && progress.archived < progress.changed {
             // The archive has these entries, but the cluster hasn't recorded that, because the response to the last
             // upload was lost. Time-travel queries wait for this record.
-            self.store.archive().set_archived(None, at.next - 1).await?;
+            self.store.archive().set_archived(None, at.next - 1, Some(now)).await?;
         }
-        self.upload_log(&*bucket, &mut at, progress.changed).await?;
+        self.upload_log(&*bucket, &mut at, progress.changed, Some(now)).await?;
         self.record_complete(&at, now);
         let began = Instant::now();
         if began >= memory.base_after && self.needs_base(&at, progress) {
@@ -446,8 +458,8 @@ impl Archiver {
             "proved_up_to": rfc3339(status.proved),
             "gaps": ([status.lost_names, status.gaps.reasons].concat()),
             "last_error": health.error.map(|error| error.text).or(open_gap).unwrap_or_default(),
-            "last_check_error": self.duty_error(Duty::Check).unwrap_or_default(),
-            "last_removal_error": self.duty_error(Duty::Removal).unwrap_or_default(),
+            "last_check_error": self.upkeep_error(Upkeep::Check).unwrap_or_default(),
+            "last_removal_error": self.upkeep_error(Upkeep::Removal).unwrap_or_default(),
         })
     }
 }

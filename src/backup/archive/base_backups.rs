@@ -22,7 +22,7 @@ use crate::duties::QUORUM_TIMEOUT;
 use crate::failure::Failure;
 use crate::manifest::keeper::{Known, OwnBase, OwnTimeline};
 use crate::publish::sweep;
-use rqlite_base::world::Event;
+use rqlite_base::world::{Event, UnixTime};
 use rqlite_db::page_set::PageSet;
 use rqlite_objects::{Bucket, Labels, Location};
 use rqlite_store::Error;
@@ -83,7 +83,7 @@ impl Archiver {
             // The timeline's name is committed only after its base backup is complete. Any copy of this node's disk
             // that knows the name, and so could continue the timeline, therefore has all the writes in that base
             // backup.
-            self.change_timeline(&placeholder, name.clone(), base.index).await
+            self.change_timeline(&placeholder, name.clone(), base.index, Some(base.time)).await
         };
         recording.await.inspect_err(|_| self.keeper.forget_timeline())?;
         let directory = timelines::directory(&self.location, &progress.cluster_id, &name);
@@ -94,12 +94,18 @@ impl Archiver {
     }
 
     /// Changes the timeline in the replicated state from `expected` to `new`, and records that the archive has the
-    /// entries up to `archived`.
+    /// entries up to `archived`. For `saved`, see `Archive::set_archived`.
     ///
     /// The object store can hold up a round for so long that another node leads in between, and begins a timeline. If
     /// this node then leads again, its round must not replace that timeline. This function therefore fails with
     /// [`Failure::Early`] unless the state is still the `expected` one, and the next round starts from the new state.
-    async fn change_timeline(&self, expected: &str, new: String, archived: u64) -> Result<(), Failure> {
+    async fn change_timeline(
+        &self,
+        expected: &str,
+        new: String,
+        archived: u64,
+        saved: Option<UnixTime>,
+    ) -> Result<(), Failure> {
         // Only with a lease is this node sure to have applied the entries of all earlier leaders.
         let current = if self.store.leadership().has_read_lease() {
             self.store.log().applied_end().timeline
@@ -109,7 +115,7 @@ impl Archiver {
         if current != expected {
             return Err(Failure::Early);
         }
-        self.store.archive().set_archived(Some(new), archived).await?;
+        self.store.archive().set_archived(Some(new), archived, saved).await?;
         Ok(())
     }
 
@@ -139,11 +145,12 @@ impl Archiver {
     async fn inherited(&self, base: &BaseBackup) -> Result<Option<String>, Failure> {
         let Known { manifest, own, .. } = self.keeper.read().await?;
         let fork = base.previous.known();
-        let fork = fork.or_else(|| base.origin().end.filter(|_| own.is_none()));
+        let fork = if own.is_none() { fork.or(base.origin().end) } else { fork };
         let line = match &fork {
             Some(fork) => manifest.lines.iter().find(|line| line.timeline == fork.timeline),
             // A cluster that has begun empty has nothing in common with the others.
-            None => own.map(|own| &manifest.lines[own]).or(manifest.current().filter(|_| !base.origin().is_empty())),
+            None if own.is_none() && base.origin().is_empty() => None,
+            None => own.map(|own| &manifest.lines[own]).or(manifest.current()),
         };
         // If only earlier releases have written the timeline, its pages aren't shared, because the retention of those
         // releases would remove them.
@@ -173,7 +180,7 @@ impl Archiver {
         let keeps_log = !mem::replace(&mut memory.has_tried, true) && may_follow(progress);
         let archived = if keeps_log { progress.archived } else { progress.changed.max(progress.fingerprint_since) };
         let timeline = TimelineState::Beginning { after: previous.clone() }.encode();
-        self.change_timeline(&progress.timeline, timeline.clone(), archived).await?;
+        self.change_timeline(&progress.timeline, timeline.clone(), archived, None).await?;
         let progress = ArchiveProgress { timeline, archived, ..progress.clone() };
         let (mut base, backup) = self.store.archive().base_backup(QUORUM_TIMEOUT).await?;
         if base.timeline != progress.timeline {
@@ -240,8 +247,8 @@ impl Archiver {
         }
         // The base backup must belong to the timeline, so the segments have to reach it first. If a cluster from a copy
         // of this disk has continued the timeline, this upload fails, because the segment's name is taken.
-        let behind = self.store.archive().set_archived(None, at.next - 1).await?;
-        self.upload_log(bucket, at, behind).await?;
+        let behind = self.store.archive().set_archived(None, at.next - 1, None).await?;
+        self.upload_log(bucket, at, behind, None).await?;
         base.previous = at.previous.clone();
         base.latest = base.latest.max(mem::take(&mut at.latest));
         let began = self.world.clock.now();
@@ -348,7 +355,7 @@ impl Archiver {
         let mut hashed_at = Instant::now();
         let predecessor = match (memory.last.take().filter(|last| Some(&last.name) == before.as_ref()), &before) {
             (Some(last), _) => {
-                let pages = changes.pages.filter(|_| last.changes == changes.since);
+                let pages = if last.changes == changes.since { changes.pages } else { None };
                 source.changed = pages.map(|pages| pages.iter().map(|page| page - 1).collect::<PageSet>());
                 if source.changed.is_some() && last.hashed_at.elapsed() < FULL_HASH_INTERVAL {
                     source.reads_all = false;
@@ -488,7 +495,7 @@ impl Archiver {
         let now = self.world.clock.now();
         let progress = self.store.archive().archive_progress(QUORUM_TIMEOUT).await?;
         if progress.timeline == at.timeline && progress.fingerprint_since <= at.base.index {
-            self.upload_log(bucket, at, progress.changed).await?;
+            self.upload_log(bucket, at, progress.changed, Some(now)).await?;
             self.record_complete(at, now);
             self.health().error = None;
         }

@@ -3,7 +3,7 @@
 //!
 //! The timeline is checked in *spans*: a span is a base backup with the segments up to the next base backup.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::mem;
 use std::sync::Arc;
@@ -13,18 +13,22 @@ use tokio::time::{Instant, timeout};
 
 use super::archiver::{Archiver, Gaps, OpenGap};
 use super::ranges::first_time;
-use super::restorable::BYTES_READ_MAX;
-use super::soundness::Soundness;
+
+use super::pages::ObjectId;
+use super::soundness::{BYTES_READ_MAX, Soundness};
 use super::spans::{Extent, Span, Spans};
 use super::timelines::{self, Indexed, Timeline};
+use super::view;
+use super::view::coverage::{Coverage, SpanFacts};
 use crate::config::DAY;
-use crate::duties::Duty;
+use crate::duties::Upkeep;
 use crate::fetch::{Error, fetch};
 use crate::pace::Pace;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{self as objects, Bucket};
 use rqlite_store::points::DatedEntry;
+use rqlite_store::schedule::{Duty, Progress};
 
 /// The time between two checks is this many upload intervals, but at most `CHECK_INTERVAL_MAX`. The guide promises that
 /// a gap is found within a minute, and this limit leaves some seconds for the check itself.
@@ -42,25 +46,28 @@ const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 const SEGMENTS_LISTED_MAX: usize = 10_000;
 
 /// While nobody writes, the older spans are checked less and less often: again when the idle time has grown by this
-/// factor since the last check, but at least daily.
+/// factor since the last check. The schedule adds a daily check.
 const IDLE_FACTOR: u32 = 8;
 
 /// With a limited bandwidth, a check reads only as many pages as the limit allows in this time, because `POST
 /// /auto-backup` waits for the end of the check.
 const READING_SECONDS: u64 = 20;
 
+/// The frequent check and the scheduled duties take turns with it.
+pub(crate) type SharedWatch = tokio::sync::Mutex<GapWatch>;
+
 /// What the leader remembers from check to check.
 #[derive(Default)]
-struct GapWatch {
+pub(crate) struct GapWatch {
     directory: String,
     /// The spans, by the index of their base backups.
     spans: BTreeMap<u64, Checked>,
     fully_checked_at: Option<Instant>,
-    /// The index of the base backup with which the next check of older spans begins.
-    tour: u64,
+    /// The spans in which an earlier leader has found gaps, until this one has checked them.
+    suspects: BTreeSet<u64>,
     /// Index and time of the base backup that follows the last gap.
     unbroken_from: Option<DatedEntry>,
-    soundness: Soundness,
+    pub(super) soundness: Soundness,
     /// Why base backups of pages can't be restored, by their indexes.
     faults: BTreeMap<u64, Error>,
 }
@@ -79,36 +86,56 @@ struct Checked {
 
 impl Archiver {
     /// Periodically checks the timeline while this node writes it. Never returns.
-    pub(super) async fn watch_gaps(&self) {
+    pub(crate) async fn watch_gaps(&self, shared: &SharedWatch) {
         let every = self.job.settings.every;
         let interval = (every * CHECK_UPLOADS).min(CHECK_INTERVAL_MAX).max(self.check_interval());
         let mut pace = Pace::new(&self.store, interval);
-        let mut watch = GapWatch::default();
+        *shared.lock().await = GapWatch::default();
+        self.record_gaps(Gaps::default());
         loop {
             drop(timeout(interval, self.job.checks.wanted()).await);
             let asked = self.job.checks.count();
-            let is_due = pace.is_due() || self.job.checks.is_open() || self.duty_error(Duty::Check).is_some();
+            let mut watch = shared.lock().await;
+            let is_due = pace.is_due()
+                || !watch.has_checked()
+                || !watch.soundness.suspects.is_empty()
+                || self.job.checks.is_open()
+                || self.upkeep_error(Upkeep::Check).is_some();
             let directory = self.directory().unwrap_or_default();
             if directory != watch.directory {
-                let scrubbed = self.keeper.known().and_then(|known| Some(known.line()?.scrubbed.clone()));
-                watch = GapWatch {
-                    directory,
-                    soundness: Soundness::after(&scrubbed.unwrap_or_default()),
-                    ..GapWatch::default()
-                };
+                let findings = |duty| self.store.schedule().last(duty).findings;
+                let suspects = findings(Duty::GapSearch).iter().filter_map(|index| index.parse().ok()).collect();
+                *watch = GapWatch { directory, suspects, ..GapWatch::default() };
+                watch.soundness.suspects =
+                    findings(Duty::Scrub).iter().filter_map(|name| Some(ObjectId::parse(name)?.1)).collect();
                 self.record_gaps(Gaps::default());
             }
             if is_due && !watch.directory.is_empty() {
                 let is_full = watch.is_full_check_due(pace.idle(), interval);
-                let failure = self.check(&mut watch, is_full).await.err();
+                let failure = self.check(&mut watch, is_full.then_some(0)).await.err();
                 let directory = &watch.directory;
                 self.record(
-                    Duty::Check,
+                    Upkeep::Check,
                     failure.map(|why| format!("cannot check the log archive in {directory} for gaps: {why}")),
                 );
             }
             self.job.checks.serve(asked);
         }
+    }
+
+    /// Returns the time between two scheduled checks of the older spans.
+    pub(crate) fn gap_search_interval(&self) -> Duration {
+        let [_, last_write, _] = self.restorable();
+        let is_written = last_write.as_millis() > self.store.schedule().last(Duty::GapSearch).ran_ms;
+        if is_written && self.checked_segments() > Some(SEGMENTS_SHORT_MAX) { FULL_CHECK_INTERVAL } else { DAY }
+    }
+
+    /// Checks the next older spans, beginning with the base backup at the index `position`.
+    pub(crate) async fn search_gaps(&self, watch: &SharedWatch, position: u64) -> Result<Progress, Error> {
+        let mut watch = watch.lock().await;
+        let position = self.check(&mut watch, Some(position)).await?;
+        let broken = watch.spans.iter().rev().filter(|(_, span)| span.extent.gap.is_some());
+        Ok(Progress { position, is_unfinished: false, findings: broken.map(|(index, _)| index.to_string()).collect() })
     }
 
     /// Returns the index from which on this node can decrypt the timeline. After a change of keys, an operator may keep
@@ -120,15 +147,17 @@ impl Archiver {
         locked.and_then(|locked| line.keys.get(locked + 1)).map_or(0, |next| next.from)
     }
 
-    /// Checks the newest span, and older spans too if `is_full` is set.
-    async fn check(&self, watch: &mut GapWatch, is_full: bool) -> Result<(), Error> {
+    /// Checks the newest span. With `older`, also checks all pages, and some spans from that index on. Returns the index at
+    /// which to continue with these.
+    pub(super) async fn check(&self, watch: &mut GapWatch, older: Option<u64>) -> Result<u64, Error> {
+        if watch.directory.is_empty() {
+            return Ok(older.unwrap_or(0));
+        }
         let bucket: Arc<dyn Bucket> = self.background_bucket()?.into();
-        let mut timeline = self.open_timeline(&*bucket, &watch.directory).await?;
+        let mut timeline = view::timeline_to_check(&*bucket, self.recorded(&watch.directory)).await?;
         let readable_from = self.readable_from();
         timeline.kept.retain(|base| base.index >= readable_from);
-        // Base backups that the listing doesn't show yet are left out. The segments before them may not be listed yet
-        // either, which would look like a gap.
-        timeline.bases.retain(|base| base.index >= readable_from && !base.object.written.is_epoch());
+        timeline.bases.retain(|base| base.index >= readable_from);
         let has_base = |index: &u64| timeline.bases.iter().any(|base| base.index == *index);
         if let Some((oldest, checked)) = watch.spans.first_key_value()
             && !has_base(oldest)
@@ -143,7 +172,7 @@ impl Archiver {
         watch.spans.retain(|index, _| has_base(index));
         let bytes_max =
             self.http.bandwidth().map_or(u64::MAX, |limit| limit.bytes_per_second().saturating_mul(READING_SECONDS));
-        watch.soundness.check(&bucket, &timeline, is_full, bytes_max.min(BYTES_READ_MAX)).await?;
+        watch.soundness.check(&bucket, &timeline, older.is_some(), bytes_max.min(BYTES_READ_MAX)).await?;
         let before = mem::replace(&mut watch.faults, watch.soundness.faults(&timeline));
         for (_, DatedEntry { index, time }) in
             timeline.kept_points().filter(|(_, kept)| !before.contains_key(&kept.index))
@@ -155,14 +184,21 @@ impl Archiver {
         // The span after the newest base backup is checked first. A gap there is mended by a new base backup, which
         // must not wait until all older spans of a long timeline have been checked.
         self.check_spans(&bucket, &timeline, timeline.bases.len().saturating_sub(1), watch).await?;
-        if timeline.bases.len() > 1 && is_full {
-            let from = timeline.bases.iter().position(|base| base.index >= watch.tour).unwrap_or(0);
-            watch.tour = self.check_spans(&bucket, &timeline, from, watch).await?.unwrap_or(0);
+        let Some(older) = older else { return Ok(0) };
+        let mut next = None;
+        if timeline.bases.len() > 1
+            && let Some(from) = timeline.bases.iter().position(|base| base.index >= older)
+        {
+            next = self.check_spans(&bucket, &timeline, from, watch).await?;
         }
-        if is_full {
-            watch.fully_checked_at = Some(Instant::now());
+        for (at, base) in timeline.bases.iter().enumerate() {
+            if watch.is_in_doubt(base.index) {
+                self.check_spans(&bucket, &timeline, at, watch).await?;
+            }
         }
-        Ok(())
+        watch.suspects.clear();
+        watch.fully_checked_at = Some(Instant::now());
+        Ok(next.unwrap_or(0))
     }
 
     /// Checks the spans of `timeline` from the base backup at position `from` on, and records the result for /status.
@@ -271,32 +307,60 @@ impl Archiver {
 }
 
 impl GapWatch {
+    pub(super) fn has_checked(&self) -> bool {
+        self.fully_checked_at.is_some()
+    }
+
+    /// Whether the span at `index` may be broken or mended without that having been reported.
+    fn is_in_doubt(&self, index: u64) -> bool {
+        let is_faulty = self.faults.contains_key(&index);
+        self.spans.get(&index).map_or(is_faulty || self.suspects.contains(&index), |span| span.is_faulty != is_faulty)
+    }
+
+    fn segments(&self) -> usize {
+        self.spans.values().map(|span| span.segments).sum()
+    }
+
     /// Whether the older spans are due for a check. `idle` is how long the cluster has been idle, and `interval` is the
     /// usual time between two checks.
     fn is_full_check_due(&self, idle: Duration, interval: Duration) -> bool {
         let Some(since) = self.fully_checked_at.map(|at| at.elapsed()) else { return true };
-        let is_short = self.spans.values().map(|span| span.segments).sum::<usize>() <= SEGMENTS_SHORT_MAX;
-        let is_affordable = is_short || since >= FULL_CHECK_INTERVAL;
-        match idle.checked_sub(since) {
-            Some(idle_then) => is_affordable && idle >= idle_then.max(interval) * IDLE_FACTOR || since >= DAY,
-            None => is_affordable,
+        let is_due = idle.checked_sub(since).is_none_or(|idle_then| idle >= idle_then.max(interval) * IDLE_FACTOR);
+        is_due && self.segments() <= SEGMENTS_SHORT_MAX || !self.soundness.suspects.is_empty()
+    }
+
+    /// Returns what the checks have found in `timeline`, and the index of the base backup with which its last stretch begins.
+    /// A base backup that can't be read counts as a gap even if the log leads past it, so that a new one replaces it.
+    fn judge(&self, timeline: &Timeline) -> (Gaps, Option<u64>) {
+        let mut coverage = Coverage::default();
+        for &Indexed { index, .. } in &timeline.bases {
+            let extent = self.spans.get(&index).map(|span| span.extent.clone()).unwrap_or_default();
+            coverage.add(SpanFacts { index, fault: None, extent });
         }
+        let kept = timeline.kept_points().filter_map(|(_, kept)| self.faults.get(&kept.index));
+        let reasons = kept.chain(coverage.stretches.iter().filter_map(|(_, stretch)| stretch.gap.as_ref()));
+        let mut reasons: Vec<String> = reasons.map(Error::to_string).collect();
+        reasons.dedup();
+        let open_gap = match (timeline.bases.last(), coverage.stretches.last()) {
+            (Some(newest), Some((_, Extent { last, gap: Some(_) }))) => {
+                Some(OpenGap { base_index: newest.index, last_restorable: last.map(|last| last.time) })
+            }
+            _ => None,
+        };
+        let gaps = Gaps {
+            reasons,
+            open_gap,
+            unbroken_from: None,
+            unsound: self.soundness.unsound(),
+            segments: Some(self.segments()),
+        };
+        (gaps, coverage.stretches.last().map(|(first, _)| *first))
     }
 
     async fn gaps(&mut self, bucket: &dyn Bucket, timeline: &Timeline, now: UnixTime) -> Result<Gaps, Error> {
-        let broken = || self.spans.iter().filter(|(_, span)| span.extent.gap.is_some());
-        let kept = timeline.kept_points().filter_map(|(_, kept)| self.faults.get(&kept.index));
-        let reasons = kept.chain(broken().filter_map(|(_, span)| span.extent.gap.as_ref()));
-        let mut reasons: Vec<String> = reasons.map(Error::to_string).collect();
-        reasons.dedup();
-        let newest = timeline.bases.last().map(|base| &base.index);
-        let open_gap = broken().find(|(index, _)| Some(*index) == newest);
-        let open_gap = open_gap.map(|(index, span)| OpenGap {
-            base_index: *index,
-            last_restorable: span.extent.last.map(|last| last.time),
-        });
-        let healed = broken().map(|(index, _)| index).rfind(|index| Some(*index) != newest);
-        if let Some(Indexed { index, object: base }) = timeline.bases.iter().find(|base| Some(&base.index) > healed)
+        let (gaps, unbroken_from) = self.judge(timeline);
+        if let Some(Indexed { index, object: base }) =
+            timeline.bases.iter().find(|base| Some(base.index) == unbroken_from)
             && self.unbroken_from.is_none_or(|known| known.index != *index)
         {
             self.unbroken_from = match timelines::describe(bucket, &base.name).await {
@@ -306,13 +370,7 @@ impl GapWatch {
                 base => Some(DatedEntry { index: *index, time: first_time(&base?, now) }),
             };
         }
-        Ok(Gaps {
-            reasons,
-            open_gap,
-            unbroken_from: self.unbroken_from.map(|base| base.time),
-            unsound: self.soundness.unsound(),
-            scrubbed: self.soundness.scrubbed(),
-        })
+        Ok(Gaps { unbroken_from: self.unbroken_from.map(|base| base.time), ..gaps })
     }
 }
 
@@ -335,4 +393,44 @@ fn fingerprint(segments: &[Indexed]) -> u64 {
         .iter()
         .for_each(|Indexed { index: first, object: segment }| (first, segment.size, segment.written).hash(&mut hasher));
     hasher.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns a timeline with base backups at 10, 20 and 30, and a watch that has found gaps after the `broken` ones.
+    fn checked(broken: &[u64]) -> (Timeline, GapWatch) {
+        let mut timeline = Timeline::new("h/c/t/");
+        [10, 20, 30].iter().for_each(|index| timeline.add_name(&format!("base/{index:020}.1.1.root.gz")));
+        let mut watch = GapWatch::default();
+        for base in timeline.bases.iter().filter(|base| broken.contains(&base.index)) {
+            let extent = Extent { last: None, gap: Some(Error::Damaged(base.index.to_string())) };
+            watch.spans.insert(
+                base.index,
+                Checked { base: base.clone(), end: None, segments: 1, listing: 0, extent, is_faulty: false },
+            );
+        }
+        (timeline, watch)
+    }
+
+    #[test]
+    fn only_a_gap_after_the_newest_base_backup_is_open() {
+        for (broken, open, from) in
+            [(&[][..], None, 10), (&[20], None, 30), (&[30], Some(30), 10), (&[10, 30], Some(30), 20)]
+        {
+            let (timeline, watch) = checked(broken);
+            let (gaps, unbroken_from) = watch.judge(&timeline);
+            assert_eq!(gaps.reasons, Vec::from_iter(broken.iter().map(u64::to_string)));
+            assert_eq!((gaps.open_gap.map(|gap| gap.base_index), unbroken_from), (open, Some(from)));
+        }
+    }
+
+    #[test]
+    fn what_an_earlier_leader_or_the_scrub_has_found_is_checked_out_of_turn() {
+        let (_, mut watch) = checked(&[10]);
+        watch.suspects = [10, 20].into();
+        watch.faults.insert(30, Error::Damaged("rot".into()));
+        assert_eq!([10, 20, 30, 40].map(|index| watch.is_in_doubt(index)), [false, true, true, false]);
+    }
 }

@@ -19,6 +19,7 @@
 //! objects, and [`Collector::remove`] only removes objects. Between the two, the caller records the new names of the
 //! roots in the manifest.
 
+#![allow(dead_code)]
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,10 +30,11 @@ use tokio::time::Instant;
 use super::expiry::{Age, End, first_kept, has_ended_before};
 use super::names::NamedBases;
 use super::needed::{Needed, Staying};
-use super::pages::{Inventory, ObjectId, list_objects};
+use super::pages::{Inventory, ObjectId};
 use super::recovery_point::CLOCK_SKEW_MAX;
 use super::tiers::{Dated, Tiers};
 use super::timelines::{self, Indexed, Timeline, list_kind};
+use super::view::list_objects;
 use crate::fetch::Error;
 use crate::manifest::{Line, Manifest, Standing};
 use rqlite_base::world::UnixTime;
@@ -79,10 +81,10 @@ pub(crate) struct Collector {
     /// Cached listings of the other timelines, each with the roots that the manifest had when it was listed.
     listings: BTreeMap<String, (BTreeSet<String>, Timeline)>,
     needed: Needed,
-    watch: Watch,
+    pub watch: Watch,
     /// For the directory of each timeline: the index before which its log has been removed.
     log_cuts: BTreeMap<String, u64>,
-    swept_at: Option<Instant>,
+    pub swept_at: Option<Instant>,
     refusals: Option<Refusals>,
 }
 
@@ -96,7 +98,8 @@ struct Refusals {
 /// Since when this process has known each root, and the end of each line, by its monotonic clock. A key that a pass
 /// hasn't asked for is forgotten.
 #[derive(Default)]
-struct Watch {
+pub(crate) struct Watch {
+    pub at: Option<Instant>,
     before: BTreeMap<Watched, Instant>,
     now: BTreeMap<Watched, Instant>,
 }
@@ -161,8 +164,8 @@ pub(crate) struct Gone {
 
 impl Watch {
     fn elapsed(&mut self, key: Watched) -> Duration {
-        let since = self.before.get(&key).copied().unwrap_or_else(Instant::now);
-        self.now.entry(key).or_insert(since).elapsed()
+        let since = self.before.get(&key).copied().unwrap_or(self.at.unwrap());
+        self.at.unwrap() - *self.now.entry(key).or_insert(since)
     }
 
     fn restart(&mut self, key: Watched) {
@@ -191,7 +194,6 @@ impl Pass {
             // Roots that were recorded since the survey stay.
             roots.retain(|root| !surveyed.line.roots.contains(root));
             roots.extend(surveyed.missing.iter().map(|root| root.object.name[directory.len()..].to_string()));
-            roots.extend(surveyed.timeline.root_names());
         }
     }
 }

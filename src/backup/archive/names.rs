@@ -13,9 +13,10 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 
-use super::pages::{PagedBase, list_needed};
+use super::pages::PagedBase;
 use super::recovery_point::RecoveryPoint;
 use super::timelines;
+use super::view;
 use crate::fetch::Error;
 use rqlite_base::point_name;
 use rqlite_base::world::UnixTime;
@@ -82,7 +83,7 @@ impl NamedPoint {
         }
         match opened {
             Ok(base) => {
-                let listed = list_needed(&**bucket, base.objects().collect()).await?;
+                let listed = view::pages(&**bucket, base.objects().collect()).await?;
                 Ok(base.objects().find_map(|object| object.check_listed(&listed).err()))
             }
             Err(error @ Error::Store(objects::Error::Missing(_) | objects::Error::Cold(_))) => Ok(Some(error)),

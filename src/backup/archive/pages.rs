@@ -37,11 +37,11 @@ use rqlite_objects as objects;
 
 pub(crate) use build::ReadPage;
 pub use download::LostObjects;
-pub(crate) use download::{PagedBase, list_needed, list_objects, verify};
+pub(crate) use download::{PagedBase, verify};
 pub use image::LocalPages;
 pub(crate) use image::{Place, StoredImage};
 pub(crate) use inventory::Inventory;
-pub(crate) use root::ObjectId;
+pub(crate) use root::{Object, ObjectId};
 pub(crate) use upload::{Predecessor, Request, Source, Upload};
 
 /// Returns the names of the objects that the root `name` with this `content` needs. `None`: it isn't a root, or is

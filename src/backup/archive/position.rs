@@ -1,13 +1,11 @@
 //! Finds out where a leader continues the archive: after the end of the timeline if the cluster's log has its last
 //! entry, and otherwise in a new timeline.
 
-use std::time::Duration;
-
 use futures::StreamExt;
-use tokio::time::sleep;
 
 use super::archiver::{ArchiveMemory, Archiver, TimelineCursor, place_of};
 use super::timelines::{self, Indexed, SegmentReader, Timeline};
+use super::view;
 use crate::failure::Failure;
 use crate::fetch;
 use crate::lineage::recorder::Change;
@@ -16,9 +14,6 @@ use rqlite_objects::{Bucket, Error, ListedObject};
 use rqlite_store::archive::{ArchiveProgress, BaseBackup};
 use rqlite_store::points::TimelineEntry;
 use rqlite_store::timeline::TimelineState;
-
-/// How long a leader waits for a listing to show a timeline that seems to be gone.
-const LISTING_LAG: Duration = Duration::from_secs(5);
 
 /// Returns a sequence number for the segment that begins at `first`, for the case that there is no previous number to
 /// continue from. The number is far from all others, so the search for gaps never mistakes this segment for the
@@ -45,21 +40,13 @@ impl Archiver {
             // because archiving must go on even if the manifest can't be read.
             drop(self.keeper.read().await);
             let directory = timelines::directory(&self.location, cluster_id, timeline);
-            let mut found = self.open_timeline(bucket, &directory).await?;
-            // The manifest can lack a new timeline too: without conditional writes, another cluster may have
-            // overwritten it. Before the timeline is given up, look for its first base backup by name.
-            if found.bases.is_empty()
+            let mut recorded = self.recorded(&directory);
+            if recorded.bases.is_empty()
                 && let Some(name) = memory.first_base.clone()
-                && let Some(object) = bucket.head(&name).await?
             {
-                found.add(ListedObject { name, size: object.size, ..ListedObject::default() });
+                recorded.add(ListedObject { name, ..ListedObject::default() });
             }
-            // Giving a timeline up leaves a gap for good. If nothing but a listing says that it is gone, that listing may
-            // merely lag.
-            if found.bases.is_empty() {
-                sleep(LISTING_LAG).await;
-                found = self.open_timeline(bucket, &directory).await?;
-            }
+            let found = view::timeline_to_continue(bucket, &recorded).await?;
             let why = match self.resume(bucket, &found, progress).await {
                 // Neither passes by itself, so waiting would stop the archive for good.
                 Err(Failure::Read(fetch::Error::Damaged(why))) => why,
@@ -77,17 +64,13 @@ impl Archiver {
         self.begin(bucket, progress, TimelineEntry { timeline: timeline.clone(), index: *archived }, memory).await
     }
 
-    /// Looks up a timeline of this cluster, with the base backups that the manifest has but the listing may lack.
-    pub(super) async fn open_timeline(&self, bucket: &dyn Bucket, directory: &str) -> Result<Timeline, fetch::Error> {
-        let mut timeline = Timeline::open(bucket, directory).await?;
+    /// Returns what the manifest has of the timeline in `directory`.
+    pub(super) fn recorded(&self, directory: &str) -> Timeline {
         let archive = timelines::root(&self.location);
         let known = self.keeper.known();
-        if let Some(line) =
-            known.iter().flat_map(|known| &known.manifest.lines).find(|line| line.directory(&archive) == directory)
-        {
-            timeline.add_recorded(bucket, line.recorded(&archive)).await?;
-        }
-        Ok(timeline)
+        let line =
+            known.iter().flat_map(|known| &known.manifest.lines).find(|line| line.directory(&archive) == directory);
+        line.map_or_else(|| Timeline::new(directory), |line| line.recorded(&archive))
     }
 
     /// Returns the position right after the newest base backup of a timeline.
@@ -148,10 +131,7 @@ impl Archiver {
     /// Moves `at` past the segment whose upload has just failed, if the segment exists because only the response was
     /// lost. Fails if that segment comes from another cluster's log.
     pub(super) async fn skip_if_uploaded(&self, bucket: &dyn Bucket, at: &mut TimelineCursor) -> Result<(), Failure> {
-        let name = timelines::segment_name(&at.directory, at.next);
-        let Some(found) = bucket.head(&name).await? else { return Ok(()) };
-        let segment =
-            Indexed { index: at.next, object: ListedObject { name, size: found.size, ..ListedObject::default() } };
+        let Some(segment) = view::segment(bucket, &at.directory, at.next).await? else { return Ok(()) };
         at.number = at.number.wrapping_add(1);
         if self.advance(bucket, &[segment], at).await? { Ok(()) } else { Err(Error::Changed.into()) }
     }

@@ -93,7 +93,7 @@ async fn open_newest(
         return Ok(path.to_path_buf().into());
     }
     let newest = PagedBase::open(bucket, name).await?;
-    let Some(lanes) = world.lanes.waiting().filter(|_| timelines::is_paged(&before.name)) else {
+    let (Some(lanes), true) = (world.lanes.waiting(), timelines::is_paged(&before.name)) else {
         newest.download(world, path, &mut 0).await?;
         return Ok(path.to_path_buf().into());
     };

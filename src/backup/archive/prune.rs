@@ -2,20 +2,22 @@
 //! doesn't remove, because earlier releases have begun them.
 
 use std::collections::BTreeSet;
-use std::mem;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
+use futures::future::ready;
+use tokio::time::Instant;
 
-use super::garbage::{chosen, copy, identity_of};
 use super::names::{NamedBases, Names};
-use super::needed::{Needed, Staying};
-use super::pages::ObjectId;
+use super::retention::collector::{Collector, Pass, Tally};
+
 use super::restore::OnProgress;
+use super::retention::policy::{Agent, Policy};
 use super::scan::find_copy;
-use super::timelines::{self, Indexed, Timeline, list_kind};
+use super::timelines;
 use crate::config;
 use crate::document::{self, ATTEMPTS_MAX};
 use crate::error::RestoreError;
@@ -26,7 +28,7 @@ use crate::manifest::{self, Line, Manifest, Standing};
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{UnixTime, World};
-use rqlite_objects::{self as objects, Bucket, Condition, Http, Location, remove_unless_locked};
+use rqlite_objects::{self as objects, Bucket, Condition, Http, Location};
 
 /// Removes the old timelines beside the backups that `settings` name. If `is_dry_run` is set, only reports what it
 /// would remove.
@@ -45,88 +47,58 @@ pub fn prune<'a>(
         let http = Http::new(world)?;
         let bucket: Arc<dyn Bucket> = location.open(&http)?.into();
         let archive = timelines::root(location);
-        let manifest = settled(Evidence::gather(&*bucket, &settings.for_recovery()).await?);
-        let no_shares = BTreeSet::new();
-        let line_of =
-            |timeline: &Timeline| manifest.lines.iter().find(|line| line.directory(&archive) == timeline.directory);
-        let listed = manifest::all_timelines(&*bucket, location.name()).await?;
-        let mut dated = Vec::new();
-        for manifest::Described { mut timeline, .. } in listed {
-            timeline.retired = list_kind(&*bucket, &timeline.directory, "retired").await?;
-            let segments = timeline.newest_segments(&*bucket).await?;
-            let written = segments.iter().chain(&timeline.bases).map(|listed| listed.object.written).max();
-            dated.push((timeline, written.unwrap_or_default()));
+        let mut manifest = settled(Evidence::gather(&*bucket, &settings.for_recovery()).await?);
+        let (ended, now) = find_ended(&*bucket, location, &mut manifest, keep, world.clock.now(), on_progress).await?;
+        let mut counts = Vec::new();
+        for directory in &ended {
+            counts.push(bucket.list_under(directory, "").try_fold(0, |count, _| ready(Ok(count + 1_u64))).await?);
         }
-        // This machine's clock may be ahead, so the object store's clock has to confirm the age. The latest
-        // modification time of an object serves as that clock.
-        let owner: Vec<_> = bucket.list_under(&format!("{}.owner/", location.name()), "").try_collect().await?;
-        let store_now =
-            owner.iter().map(|object| object.written).chain(dated.iter().map(|(_, written)| *written)).max();
-        let now = world.clock.now().min(store_now.unwrap_or_default());
-        let lineage = dated.iter().filter(|(timeline, _)| {
-            line_of(timeline).is_none_or(|line| matches!(line.standing, Standing::Current | Standing::Former))
-        });
-        let chosen = chosen(tiers, now, lineage.flat_map(|(timeline, _)| timeline.kept.iter().chain(&timeline.bases)));
-        let plain = location.unencrypted().open(&http)?;
         let names = NamedBases::new(&Names::open(&http, location)?.list().await?, &archive);
-        let mut all = Vec::new();
-        for (mut timeline, written) in dated {
-            let reason = reason_to_stay(line_of(&timeline), written, keep, now);
-            if let Some(reason) = &reason {
-                on_progress(&format!("{} stays: {reason}", timeline.directory));
-            } else {
-                timeline.retired.clear();
-                let directory = timeline.directory.clone();
-                timeline.kept.retain(|Indexed { index, object: root }| {
-                    names.has(&directory, *index) || !tiers.is_empty() && root.size > 0
+        let policy = Policy {
+            agent: Agent::Prune { ended: ended.clone() },
+            keep,
+            tiers,
+            names,
+            is_urgent: true,
+            now,
+            instant: Instant::now(),
+        };
+        let plain = location.unencrypted().open(&http)?;
+        let mut pass =
+            Pass { bucket: &bucket, plain: &*plain, archive: &archive, manifest: &manifest, policy, is_dry_run };
+        let mut collector = Collector::default();
+        let copied = collector.copy_roots(&mut pass).await?;
+        copied.failure.clone().map_or(Ok(()), Err)?;
+        let removed = collector.remove(&pass, &copied).await?;
+        if !is_dry_run && !ended.is_empty() {
+            let edit = |stored: &mut Manifest| {
+                copied.record(stored);
+                // From now on, the leader manages what is left.
+                stored.lines.iter_mut().for_each(|line| line.is_managed |= ended.contains(&line.directory(&archive)));
+                stored.lines.retain(|line| {
+                    line.standing == Standing::Current || !removed.of(&line.directory(&archive)).is_gone
                 });
-                for Indexed { index, object: mut root } in mem::take(&mut timeline.bases) {
-                    if !names.has(&directory, index) && !chosen.contains(&identity_of(&root.name)) {
-                        continue;
-                    }
-                    if !is_dry_run {
-                        let name = format!("{}kept/{}", timeline.directory, objects::split(&root.name).1);
-                        copy(&*plain, &root.name, &name).await?;
-                        root.name = name;
-                    }
-                    timeline.add(root);
-                }
-            }
-            all.push((timeline, reason.is_none()));
-        }
-        if !all.iter().any(|(timeline, goes)| !goes && !timeline.bases.is_empty()) {
-            return Err(RestoreError::NotFound(format!("{archive} has no current timeline, so nothing is removed")));
-        }
-        let mut needed = Needed::default();
-        let staying = all.iter().map(|(timeline, _)| Staying {
-            directory: &timeline.directory,
-            roots: timeline.roots().cloned().collect(),
-            shares: line_of(timeline).map_or(&no_shares, |line| &line.shares),
-        });
-        needed.update(&bucket, &staying.collect::<Vec<_>>()).await?;
-        let verb = if is_dry_run { "would remove" } else { "removed" };
-        let mut total = 0;
-        let mut pruned = Vec::new();
-        for (timeline, _) in all.iter().filter(|(_, goes)| *goes) {
-            let is_current = line_of(timeline).is_some_and(|line| line.standing == Standing::Current);
-            assert!(!is_current, "the current timeline would be pruned");
-            assert!(is_dry_run || timeline.bases.is_empty(), "a base backup would stay in base/ without its log");
-            let Removed { objects, bytes, left } = remove(&*bucket, timeline, &needed, is_dry_run).await?;
-            let rest = if left == 0 {
-                String::new()
-            } else {
-                format!("; {left} stay, for kept base backups or later timelines")
             };
-            on_progress(&format!("{verb} {objects} objects ({}) in {}{rest}", friendly(bytes), timeline.directory));
-            total += bytes;
-            pruned.push((timeline, left == 0));
+            record(&*bucket, location, edit).await?;
         }
-        let is_pruned =
-            |line: &Line| all.iter().all(|(timeline, goes)| *goes || timeline.directory != line.directory(&archive));
+        let verb = if is_dry_run { "would remove" } else { "removed" };
+        for (directory, count) in ended.iter().zip(counts) {
+            let Tally { objects, bytes, locked, .. } = removed.of(directory);
+            if let Some(name) = locked {
+                let why = format!("{name} is locked, so its timeline stays; run -prune again when the lock has ended");
+                return Err(objects::Error::Locked(why.into()).into());
+            }
+            let copies = copied.copies.iter().filter(|name| name.starts_with(directory)).count() as u64;
+            let rest = match (count + copies).saturating_sub(objects) {
+                0 => String::new(),
+                left => format!("; {left} stay, for kept base backups or later timelines"),
+            };
+            on_progress(&format!("{verb} {objects} objects ({}) in {directory}{rest}", friendly(bytes)));
+        }
+        let mut total = removed.0.values().map(|tally| tally.bytes).sum();
         let clusters: BTreeSet<&str> = manifest.lines.iter().map(|line| &*line.cluster).collect();
         for cluster in clusters {
-            let is_over =
-                |line: &Line| is_pruned(line) && reason_to_stay(Some(line), UnixTime::EPOCH, keep, now).is_none();
+            let is_over = |line: &Line| reason_to_stay(line, keep, now).is_none();
             if manifest.lines.iter().filter(|line| line.cluster == cluster).all(is_over)
                 && let Some((name, bytes)) = find_copy(&*bucket, location.name(), cluster).await?
             {
@@ -137,9 +109,7 @@ pub fn prune<'a>(
                 total += bytes;
             }
         }
-        if !is_dry_run && !pruned.is_empty() {
-            record(&*bucket, location, &pruned, &names).await?;
-        }
+
         on_progress(&format!("{verb} {} in all", friendly(total)));
         Ok(())
     })
@@ -169,76 +139,69 @@ fn settled(Evidence { record, mut manifest, .. }: Evidence) -> Manifest {
     manifest
 }
 
-/// Returns why a timeline must stay, or `None` if it may be removed. `written` is when its last object was written, and
-/// `line` is its record in the manifest.
-fn reason_to_stay(line: Option<&Line>, written: UnixTime, keep: Duration, now: UnixTime) -> Option<String> {
-    let ended = written.max(UnixTime::from_millis(line.map_or(0, |line| line.ended_ms)));
-    match line {
-        Some(line) if line.standing == Standing::Current => Some("it is the current timeline".into()),
-        Some(line) if line.standing == Standing::Claiming => {
-            Some("it may have later writes than the current timeline".into())
-        }
-        _ => (ended + keep > now).then(|| format!("it was in use until {}", rfc3339(Some(ended)))),
-    }
-}
-
-#[derive(Default)]
-struct Removed {
-    objects: u64,
-    bytes: u64,
-    /// The number of objects that stay.
-    left: u64,
-}
-
-/// Removes the objects of `timeline`, except for the roots that it still has, and the pages that are `needed`. Objects
-/// are removed in the order of their names, so the base backups are gone before their log and their pages.
-async fn remove(bucket: &dyn Bucket, timeline: &Timeline, needed: &Needed, is_dry_run: bool) -> Result<Removed, Error> {
-    let mut removed = Removed::default();
-    let mut listing = bucket.list_under(&timeline.directory, "");
-    while let Some(object) = listing.try_next().await? {
-        let stays = match ObjectId::parse(&object.name) {
-            Some((directory, id)) => needed.has(directory, &id),
-            // Objects with unknown names stay, because somebody else may have put a file there.
-            None => !timelines::is_ours(&object.name) || timeline.roots().any(|root| root.object.name == object.name),
-        };
-        if stays {
-            removed.left += 1;
-            continue;
-        }
-        if !is_dry_run && !remove_unless_locked(bucket, &object.name).await? {
-            // Stop here: the locked object may be a root that needs the objects that follow in the listing.
-            let why =
-                format!("{} is locked, so its timeline stays; run -prune again when the lock has ended", object.name);
-            return Err(objects::Error::Locked(why.into()).into());
-        }
-        removed.objects += 1;
-        removed.bytes += object.size;
-    }
-    Ok(removed)
-}
-
-/// Records in the manifest what is left of the `pruned` timelines. The flag beside each timeline says that nothing is
-/// left of it. From now on, retention manages what is left.
-async fn record(
+/// Returns the directories of the timelines that have ended more than `keep` ago, and the time by which that was judged.
+/// Also adds to the `manifest` what the listings show: the timelines that it lacks, and until when each was written.
+async fn find_ended(
     bucket: &dyn Bucket,
     location: &Location,
-    pruned: &[(&Timeline, bool)],
-    names: &NamedBases,
-) -> Result<(), Error> {
+    manifest: &mut Manifest,
+    keep: Duration,
+    clock: UnixTime,
+    on_progress: OnProgress<'_>,
+) -> Result<(BTreeSet<String>, UnixTime), RestoreError> {
     let archive = timelines::root(location);
-    let edit = |manifest: &mut Manifest| {
-        manifest.lines.retain_mut(|line| {
-            let directory = line.directory(&archive);
-            let Some((timeline, is_gone)) = pruned.iter().find(|(timeline, _)| timeline.directory == directory) else {
-                return true;
-            };
-            line.roots = timeline.root_names().collect();
-            line.named
-                .extend(timeline.kept.iter().map(|base| base.index).filter(|index| names.has(&directory, *index)));
-            line.is_managed = true;
-            !is_gone || line.standing == Standing::Current
+    let owner: Vec<_> = bucket.list_under(&format!("{}.owner/", location.name()), "").try_collect().await?;
+    let mut store_now = owner.iter().map(|object| object.written).max().unwrap_or_default();
+    let mut listed = Vec::new();
+    for manifest::Described { timeline, .. } in manifest::all_timelines(bucket, location.name()).await? {
+        let segments = timeline.newest_segments(bucket).await?;
+        let written =
+            segments.iter().chain(&timeline.bases).map(|listed| listed.object.written).max().unwrap_or_default();
+        store_now = store_now.max(written);
+        let at = manifest.position(timeline.cluster(), &timeline.name).unwrap_or_else(|| {
+            manifest.lines.push(Line {
+                cluster: timeline.cluster().into(),
+                timeline: timeline.name.clone(),
+                standing: Standing::Former,
+                ..Line::default()
+            });
+            manifest.lines.len() - 1
         });
-    };
+        manifest.lines[at].ended_ms = manifest.lines[at].ended_ms.max(written.as_millis());
+        listed.push((at, timeline));
+    }
+    // This machine's clock may be ahead, so the object store's clock has to confirm the age.
+    let now = clock.min(store_now);
+    let mut ended = BTreeSet::new();
+    let mut has_current = false;
+    for (at, timeline) in listed {
+        if let Some(reason) = reason_to_stay(&manifest.lines[at], keep, now) {
+            on_progress(&format!("{} stays: {reason}", timeline.directory));
+            has_current |= !timeline.bases.is_empty();
+        } else {
+            ended.insert(timeline.directory);
+        }
+    }
+    if !has_current {
+        return Err(RestoreError::NotFound(format!("{archive} has no current timeline, so nothing is removed")));
+    }
+    Ok((ended, now))
+}
+
+/// Returns why a timeline must stay, or `None` if it may be removed.
+fn reason_to_stay(line: &Line, keep: Duration, now: UnixTime) -> Option<String> {
+    let ended = UnixTime::from_millis(line.ended_ms);
+    match line.standing {
+        Standing::Current => Some("it is the current timeline".into()),
+        Standing::Claiming => Some("it may have later writes than the current timeline".into()),
+        Standing::Former | Standing::Beside => {
+            (ended + keep > now).then(|| format!("it was in use until {}", rfc3339(Some(ended))))
+        }
+    }
+}
+
+/// Applies `edit` to the stored manifest, if there is one.
+async fn record(bucket: &dyn Bucket, location: &Location, edit: impl Fn(&mut Manifest)) -> Result<(), Error> {
     for _ in 0..ATTEMPTS_MAX {
         let Some(document::Stored { content: mut manifest, version }) = document::read(bucket, location.name()).await?
         else {

@@ -151,17 +151,16 @@ pub(super) fn describe_kept(timeline: &str, DatedEntry { index, time }: DatedEnt
 impl Range {
     /// Returns the kept base backup, from before [`Range::first`], that is exactly this recovery point.
     pub(crate) fn kept_at(&self, point: &RecoveryPoint) -> Option<&Indexed> {
+        if self.covers(point) {
+            return None;
+        }
         let is_meant = |DatedEntry { index, time }: DatedEntry| match point {
             RecoveryPoint::Time { timeline, time: wanted } => {
                 *wanted == time && timeline.as_ref().is_none_or(|timeline| *timeline == self.timeline.name)
             }
             RecoveryPoint::Entry { timeline, index: wanted } => *wanted == index && *timeline == self.timeline.name,
         };
-        self.timeline
-            .kept_points()
-            .find(|(_, kept)| is_meant(*kept))
-            .map(|(base, _)| base)
-            .filter(|_| !self.covers(point))
+        self.timeline.kept_points().find(|(_, kept)| is_meant(*kept)).map(|(base, _)| base)
     }
 
     /// Whether `time`, which is after the end of this timeline, may refer to it instead of `other`.

@@ -1,5 +1,4 @@
-//! Finds out which recovery points of a timeline can really be restored. A recovery point needs a readable base backup,
-//! and all segments from there to the point.
+//! Describes for operators which recovery points of a timeline can really be restored.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,10 +7,12 @@ use std::sync::Arc;
 use futures::TryStreamExt;
 use futures::future::ready;
 
-use super::pages::{ObjectId, PagedBase, list_needed, list_objects, verify};
 use super::ranges::{describe_kept, describe_points, first_time};
+use super::soundness::{BYTES_READ_MAX, Soundness};
 use super::spans::{Extent, Spans};
 use super::timelines::{self, Indexed, LastEntry, Timeline, list_kind};
+use super::view::coverage::{Coverage, SpanFacts};
+use super::view::list_objects;
 use crate::fetch::{Error, fetch};
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
@@ -20,10 +21,8 @@ use rqlite_objects::{Bucket, ListedObject};
 use rqlite_store::archive::BaseBackup;
 use rqlite_store::points::DatedEntry;
 
-/// Up to these sizes, a timeline's segments and a base backup are read completely. Reading more would take minutes,
-/// while an operator waits.
+/// Up to this number, a timeline's segments are read completely.
 const SEGMENTS_READ_MAX: usize = 10_000;
-pub(super) const BYTES_READ_MAX: u64 = 256 << 20;
 
 /// What can be restored from a timeline.
 pub struct Restorable {
@@ -72,8 +71,11 @@ impl Restorable {
         let add = |(count, bytes): (usize, u64), segment: Indexed| ready(Ok((count + 1, bytes + segment.object.size)));
         let (count, log_bytes) = timeline.segments(&**bucket, 0).try_fold((0, 0), add).await?;
         let reads_log = count <= SEGMENTS_READ_MAX && log_bytes <= BYTES_READ_MAX;
-        let mut pages = Pages { listed: list_objects(&**bucket, &timeline.directory, 0).await?, ..Pages::default() };
-        let page_bytes = pages.listed.values().map(|object| object.size).sum();
+        let mut soundness = Soundness::thorough();
+        soundness.check(bucket, timeline, true, BYTES_READ_MAX).await?;
+        let mut faults = soundness.faults(timeline);
+        let page_bytes =
+            list_objects(&**bucket, &timeline.directory, 0).await?.values().map(|object| object.size).sum();
         let content = describe_content(timeline, page_bytes, log_bytes, timeline.proved(&**bucket).await);
         let mut found = Self {
             stretches: Vec::new(),
@@ -81,43 +83,37 @@ impl Restorable {
             unreadable: Vec::new(),
             passed_over: Vec::new(),
             content,
-            is_read: reads_log,
+            is_read: reads_log && soundness.has_read_all(),
         };
         let has_lost_its_bases =
             timeline.roots().next().is_none() && list_kind(&**bucket, &timeline.directory, "retired").await?.is_empty();
         found.unreadable.extend(has_lost_its_bases.then(|| timelines::no_base(&timeline.directory)));
         let mut spans = Spans::new(&**bucket, timeline, &timeline.bases);
+        let mut coverage = Coverage::default();
+        let mut bases = BTreeMap::new();
         while let Some(span) = spans.next().await? {
-            if found.stretches.last().is_none_or(|stretch| stretch.gap.is_some()) {
-                match found.read_base(world, bucket, span.base, &mut pages).await {
-                    Ok(base) => {
-                        let last = base.last_entry();
-                        found.stretches.push(Stretch { timeline: timeline.name.clone(), base, last, gap: None });
-                    }
-                    Err(error) if error.affects_one_object() => {
-                        found.unreadable.push(error.to_string());
-                        continue;
-                    }
-                    Err(error) => return Err(error),
-                }
-            } else if timelines::is_paged(&span.base.object.name) {
-                match async { pages.check(&**bucket, &PagedBase::open(bucket, &span.base.object.name).await?).await }
-                    .await
-                {
-                    Err(error) if error.affects_one_object() => found.passed_over.push(error.to_string()),
-                    checked => drop(checked?),
+            let index = span.base.index;
+            let mut fault = faults.remove(&index);
+            if fault.is_none() && coverage.needs_base() {
+                match found.read_base(world, &**bucket, &span.base.object).await {
+                    Err(error) if error.affects_one_object() => fault = Some(error),
+                    base => _ = bases.insert(index, base?),
                 }
             }
-            let Extent { last, gap } = if reads_log { span.read(bucket, 0).await? } else { span.count(bucket).await? };
-            let stretch = found.stretches.last_mut().expect("it was there, or has just begun");
-            stretch.last = last.map_or(stretch.last, LastEntry::dated);
-            stretch.gap = gap;
+            let extent = if reads_log { span.read(bucket, 0).await? } else { span.count(bucket).await? };
+            coverage.add(SpanFacts { index, fault, extent });
         }
-        for (base, point) in timeline.kept_points() {
-            match found.read_base(world, bucket, base, &mut pages).await {
-                Ok(_) => found.kept.push(describe_kept(&timeline.name, point)),
-                Err(error) if error.affects_one_object() => found.unreadable.push(error.to_string()),
-                Err(error) => return Err(error),
+        for (first, Extent { last, gap }) in coverage.stretches {
+            let base = bases.remove(&first).expect("a stretch begins with a base backup that was read");
+            let last = last.map_or(base.last_entry(), LastEntry::dated);
+            found.stretches.push(Stretch { timeline: timeline.name.clone(), base, last, gap });
+        }
+        found.unreadable.extend(coverage.unreadable.iter().map(Error::to_string));
+        found.passed_over.extend(coverage.passed_over.iter().map(Error::to_string));
+        for (_, point) in timeline.kept_points() {
+            match faults.get(&point.index) {
+                Some(fault) => found.unreadable.push(fault.to_string()),
+                None => found.kept.push(describe_kept(&timeline.name, point)),
             }
         }
         found.unreadable.dedup();
@@ -125,54 +121,20 @@ impl Restorable {
         Ok(found)
     }
 
+    /// Reads the description of a base backup. One that is a single object is read completely, unless it is large.
     async fn read_base(
         &mut self,
         world: &World,
-        bucket: &Arc<dyn Bucket>,
-        Indexed { object, .. }: &Indexed,
-        pages: &mut Pages,
+        bucket: &dyn Bucket,
+        object: &ListedObject,
     ) -> Result<BaseBackup, Error> {
-        if timelines::is_paged(&object.name) {
-            let base = PagedBase::open(bucket, &object.name).await?;
-            self.is_read &= pages.check(&**bucket, &base).await?;
-            return Ok(base.description);
-        }
-        let base = timelines::describe(&**bucket, &object.name).await?;
-        if object.size <= BYTES_READ_MAX {
-            fetch(world, &**bucket, &object.name, None, &mut 0).await?;
-        } else {
+        let base = timelines::describe(bucket, &object.name).await?;
+        if object.size > BYTES_READ_MAX {
             self.is_read = false;
+        } else if !timelines::is_paged(&object.name) {
+            fetch(world, bucket, &object.name, None, &mut 0).await?;
         }
         Ok(base)
-    }
-}
-
-/// The objects of pages in a timeline. Base backups share them, so each is read only once.
-#[derive(Default)]
-struct Pages {
-    listed: BTreeMap<ObjectId, ListedObject>,
-    read: BTreeMap<ObjectId, Result<(), Error>>,
-    bytes: u64,
-}
-
-impl Pages {
-    /// Fails if an object of `base` is missing or damaged. Returns whether all of them were read.
-    async fn check(&mut self, bucket: &dyn Bucket, base: &PagedBase) -> Result<bool, Error> {
-        let unlisted = base.objects().filter(|object| !self.listed.contains_key(&object.id)).collect();
-        self.listed.extend(list_needed(bucket, unlisted).await?);
-        base.objects().try_for_each(|object| object.check_listed(&self.listed))?;
-        base.objects().filter_map(|object| self.read.get(&object.id)).try_for_each(Clone::clone)?;
-        let unread: Vec<_> = base.objects().filter(|object| !self.read.contains_key(&object.id)).collect();
-        if self.bytes + unread.iter().map(|object| u64::from(object.size)).sum::<u64>() > BYTES_READ_MAX {
-            return Ok(false);
-        }
-        for object in unread {
-            self.bytes += u64::from(object.size);
-            let read = verify(bucket, object).await;
-            self.read.insert(object.id, read.clone());
-            read?;
-        }
-        Ok(true)
     }
 }
 

@@ -22,8 +22,9 @@ use rqlite_base::world::{UnixTime, World};
 use rqlite_db::past::DatabaseFile;
 use rqlite_objects::{self as objects, Bucket, Http, ListedObject, Location};
 use rqlite_store::archive::{Archived, BaseBackup};
+use rqlite_store::course::{Course, Narrowed, Steered};
 use rqlite_store::points::DatedEntry;
-use rqlite_store::replay::{self, PartOfEntry, Replay};
+use rqlite_store::replay::{self, Replay};
 
 /// Maximum number of base backups that are skipped because they need an object that is lost.
 const PASSED_OVER_MAX: usize = 48;
@@ -82,6 +83,7 @@ pub struct Restored {
     pub(crate) time: UnixTime,
     /// Why the last base backup before the recovery point was skipped, if it was.
     pub(crate) passed_over: Option<String>,
+    pub(crate) narrowed: Option<Narrowed>,
 }
 
 /// How the pages of a base backup are read.
@@ -89,14 +91,13 @@ pub struct Restored {
 pub enum Access {
     /// All of them are downloaded first.
     Whole,
-    /// Each one is fetched when it is needed, unless the `local` file has it. The replay may end with a `part` of its
-    /// last entry.
-    OnDemand { local: Option<LocalPages>, lost: LostObjects, part: Option<PartOfEntry> },
+    /// Each one is fetched when it is needed, unless the `local` file has it. The replay takes this `course`.
+    OnDemand { local: Option<LocalPages>, lost: LostObjects, course: Course },
 }
 
 impl Access {
-    fn part(&self) -> Option<PartOfEntry> {
-        if let Self::OnDemand { part, .. } = self { *part } else { None }
+    fn course(&self) -> Course {
+        if let Self::OnDemand { course, .. } = self { course.clone() } else { Course::default() }
     }
 }
 
@@ -224,7 +225,8 @@ impl Replaying<'_> {
         let time = match point {
             RecoveryPoint::Time { time, .. } => *time,
             RecoveryPoint::Entry { index, .. } => {
-                let before = bases.iter().filter(|base| base.index + u64::from(self.access.part().is_some()) <= *index);
+                let latest = self.access.course().latest_start(*index);
+                let before = bases.iter().filter(|base| base.index <= latest);
                 return Ok((before.map(|base| &*base.object.name).collect(), end));
             }
         };
@@ -373,14 +375,16 @@ impl Replaying<'_> {
             self.world.disk.create_dir(&directory)?;
             let path = directory.join("base.sqlite");
             let (Opened { base, file, on_demand }, skipped) = self.fetch_base(timeline, &names, &path).await?;
-            if let Some((paged, image)) = on_demand.as_ref().filter(|_| base.index < end.index) {
+            if base.index < end.index
+                && let Some((paged, image)) = &on_demand
+            {
                 // The next base backup lists the pages that the replay will change. If there is no next one, this base
                 // backup's own list is the best guess.
                 image.expect_replay(Some(self.base_after(bases, base.index).await.as_ref().unwrap_or(paged)));
             }
             let replayed = async {
-                let replay =
-                    Replay::begin(self.world, &directory, file.clone(), &base).await?.up_to(self.access.part());
+                let replay = Replay::begin(self.world, &directory, file.clone(), &base).await?;
+                let replay = self.access.course().steer(self.world, &directory, replay);
                 let mut state = Replayed { replay, timeline, point, later, last: base.last_entry(), next: None };
                 self.apply_log(&mut state, end.index).await?;
                 self.finish(state).await
@@ -420,12 +424,20 @@ impl Replaying<'_> {
 
     async fn finish(&mut self, state: Replayed<'_>) -> Result<Restored, RestoreError> {
         let Replayed { replay, timeline, last: DatedEntry { index, time }, next, .. } = state;
-        let file = replay.finish().await?;
+        let (file, narrowed) = replay.finish().await?;
         (self.on_progress)(&format!("restored the state after log entry {index}, of {}", rfc3339(Some(time))));
         if let Some(DatedEntry { index, time }) = next {
             (self.on_progress)(&format!("the next one, {index}, is of {}", rfc3339(Some(time))));
         }
-        Ok(Restored { path: file.path.clone(), file, timeline: timeline.name.clone(), index, time, passed_over: None })
+        Ok(Restored {
+            path: file.path.clone(),
+            file,
+            timeline: timeline.name.clone(),
+            index,
+            time,
+            passed_over: None,
+            narrowed,
+        })
     }
 
     /// Applies entries until the recovery point is reached, or the entry at `end`.
@@ -504,7 +516,7 @@ impl Replaying<'_> {
 
 /// A database that is being replayed up to a recovery point.
 struct Replayed<'a> {
-    replay: Replay,
+    replay: Steered,
     timeline: &'a Timeline,
     point: &'a RecoveryPoint,
     /// The earliest time of what follows the usable base backups; see [`before`].

@@ -1,60 +1,64 @@
 //! The leader's periodic pass over the archive: it removes what isn't kept any more, brings the manifest up to date,
 //! and finds out what can be restored. Uploads continue meanwhile, because removing a day's objects takes minutes.
 
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::archiver::Archiver;
-use super::garbage::{Collector, Gone, Scope};
 use super::names::{NamedBases, NamedPoint, Names};
 use super::ranges::range;
+use super::retention::collector::{Collector, Pass};
+use super::retention::policy::{Agent, Policy};
 use super::timelines::{self, Timeline};
-use crate::duties::{Duty, QUORUM_TIMEOUT};
+use crate::duties::{QUORUM_TIMEOUT, Upkeep};
 use crate::failure::Failure;
 use crate::manifest::keeper::Known;
 use crate::manifest::{Manifest, Standing};
 use crate::upload::COPY_OF;
 use rqlite_objects::{Bucket, Error, remove_unless_locked};
+use rqlite_store::schedule::{Outcome, Progress};
 
 /// Longest time between two scans.
 const INTERVAL_MAX: Duration = Duration::from_secs(3600);
 
-/// A scan follows this soon if the last one has failed, or the object store is full.
+/// A scan follows this soon if the object store is full.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Archiver {
-    /// Scans the archive while this node leads. Never returns.
-    pub(super) async fn scan_periodically(&self) {
-        let mut last: Option<(Option<String>, Instant)> = None;
-        let mut collector = Collector::default();
-        loop {
-            sleep(self.job.settings.every).await;
-            let directory = self.directory();
-            let has_failed = self.failure().is_some();
-            // Scan after failed uploads too. If the object store is full, this leader may never have completed an
-            // upload, and only a scan makes room.
-            if directory.is_none() && !has_failed {
-                continue;
-            }
-            let is_urgent = self.health().is_full || self.duty_error(Duty::Removal).is_some();
-            let interval = self.scan_interval().min(if is_urgent { RETRY_INTERVAL } else { Duration::MAX });
-            if last.as_ref().is_some_and(|(seen, at)| *seen == directory && at.elapsed() < interval) {
-                continue;
-            }
-            let failure = Box::pin(self.scan(&mut collector)).await.err();
-            let archive = timelines::root(&self.location);
-            match failure {
-                // This node doesn't lead any more.
-                Some(Failure::Node(_) | Failure::Early) => continue,
-                failure => self.record(
-                    Duty::Removal,
-                    failure.map(|why| format!("cannot clean up the log archive in {archive}: {why}")),
-                ),
-            }
-            last = Some((directory, Instant::now()));
+    /// Returns the time from the last scan to the next, or `None` if this leader has no timeline yet.
+    pub(crate) fn time_to_scan(&self) -> Option<Duration> {
+        let directory = self.directory();
+        // Scan after failed uploads too. If the object store is full, this leader may never have completed an upload, and only
+        // a scan makes room.
+        if directory.is_none() && self.failure().is_none() {
+            return None;
         }
+        // The first scan of a timeline finds out where it begins.
+        if *self.job.scanned.lock() != Some(directory) {
+            return Some(Duration::ZERO);
+        }
+        let interval =
+            if self.health().is_full { RETRY_INTERVAL.min(self.scan_interval()) } else { self.scan_interval() };
+        Some(interval.max(self.job.settings.every))
+    }
+
+    pub(crate) async fn scan_on_schedule(&self) -> Outcome {
+        let directory = self.directory();
+        // After a panic, the next scan begins with a new collector.
+        let mut collector = mem::take(&mut *self.job.collector.lock());
+        let scanned = Box::pin(self.scan(&mut collector)).await;
+        *self.job.collector.lock() = collector;
+        if let Err(Failure::Node(_) | Failure::Early) = scanned {
+            return Outcome::Postponed;
+        }
+        *self.job.scanned.lock() = Some(directory);
+        let archive = timelines::root(&self.location);
+        let failure = scanned.err().map(|why| format!("cannot clean up the log archive in {archive}: {why}"));
+        self.record(Upkeep::Removal, failure.clone());
+        failure.map_or(Outcome::Done(Progress::default()), Outcome::Failed)
     }
 
     /// Returns the time between two scans, which is also how often the end of the timeline is compared with the log. It
@@ -71,15 +75,18 @@ impl Archiver {
             // A name that can't be read could stand for any base backup, so nothing may be removed.
             (Err(error), _) => Err(error.clone().into()),
             (Ok(named), Some(keep)) => self.collect(&bucket, collector, named, keep).await,
-            (Ok(_), None) => Ok(()),
+            (Ok(_), None) => Ok(None),
         };
         if let Some(directory) = self.directory() {
-            let timeline = Timeline::open(&*bucket, &directory).await?;
+            let timeline = match &cleaned {
+                Ok(Some(listed)) if listed.directory == directory => listed.clone(),
+                _ => Timeline::open(&*bucket, &directory).await?,
+            };
             self.record_progress(&timeline).await?;
             self.record_range(range(&*bucket, timeline).await?);
             self.check_names(&bucket, &named?).await?;
         }
-        cleaned
+        cleaned.map(drop)
     }
 
     /// Looks for named recovery points that have lost objects. The search for gaps covers only the timeline that this
@@ -94,11 +101,11 @@ impl Archiver {
         Ok(())
     }
 
-    /// Records how far the `timeline` reaches, how far its pages were scrubbed, and a last base backup that no leader
+    /// Records how far the `timeline` reaches,  and a last base backup that no leader
     /// has recorded.
     async fn record_progress(&self, timeline: &Timeline) -> Result<(), Failure> {
         let progress = self.store.archive().archive_progress(QUORUM_TIMEOUT).await?;
-        let scrubbed = self.scrubbed();
+
         let edit = |manifest: &mut Manifest| {
             let Some(at) = manifest.position(&progress.cluster_id, &timeline.name) else { return };
             let line = &mut manifest.lines[at];
@@ -107,77 +114,84 @@ impl Archiver {
             }
             line.roots
                 .extend(timeline.bases.last().map(|base| base.object.name[timeline.directory.len()..].to_string()));
-            if let Some(scrubbed) = &scrubbed {
-                line.scrubbed.clone_from(scrubbed);
-            }
         };
         // The error is ignored here, because the keeper reports it as a health problem.
         drop(self.keeper.update(&edit).await);
         Ok(())
     }
 
+    /// Runs a pass of retention. Returns the listing of this leader's timeline, if the pass hasn't changed that.
     async fn collect(
         &self,
         bucket: &Arc<dyn Bucket>,
         collector: &mut Collector,
         named: &[NamedPoint],
         keep: Duration,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<Timeline>, Failure> {
         // A cluster that has died during an upload may have left writes that the record doesn't show.
         if self.keeper.known().is_none_or(|known| known.manifest.lines.len() > 1) {
             self.recorder.look_again();
         }
-        let Known { manifest, own: Some(own), is_stored } = self.keeper.read().await? else { return Ok(()) };
-        let scope = Scope {
-            bucket,
-            plain: &*self.location.unencrypted().open(&self.http)?,
-            archive: &timelines::root(&self.location),
-            manifest: &manifest,
-            own,
-            tends_others: is_stored && manifest.lines[own].standing == Standing::Current && self.keeper.tends_others(),
-            names: &NamedBases::new(named, &timelines::root(&self.location)),
+        let Known { manifest, own: Some(own), is_stored } = self.keeper.read().await? else { return Ok(None) };
+        let archive = &timelines::root(&self.location);
+        let own = &manifest.lines[own];
+        let tends_others = is_stored && own.standing == Standing::Current && self.keeper.tends_others();
+        let policy = Policy {
+            agent: Agent::Leader { own: own.directory(archive), tends_others },
             keep,
             tiers: self.job.settings.tiers,
+            names: NamedBases::new(named, archive),
+            is_urgent: self.health().is_full,
             now: self.world.clock.now(),
+            instant: Instant::now(),
         };
-        let is_full = self.health().is_full;
-        let pass = collector.retire(&scope, is_full).await?;
+        let plain = self.location.unencrypted().open(&self.http)?;
+        let (shadow, plain) = self.job.shadow.begin(bucket, plain, collector, &policy); //SHADOW
+        let bucket = &shadow; //SHADOW
+        let mut pass = Pass { bucket, plain: &*plain, archive, manifest: &manifest, policy, is_dry_run: false };
+        let copied = collector.copy_roots(&mut pass).await?;
+        self.job.shadow.first_half(&pass).await; //SHADOW
         let mut recorded = Manifest::clone(&manifest);
-        pass.record(&mut recorded);
+        copied.record(&mut recorded);
         let failure = if recorded == *manifest {
             None
         } else {
-            self.keeper.update(&|manifest| pass.record(manifest)).await.err()
+            self.keeper.update(&|manifest| copied.record(manifest)).await.err()
         };
-        let is_urgent = collector.note_writes(&scope, &pass, failure.is_some() || pass.failure.is_some());
+        let is_urgent = collector.note_writes(&pass.policy, failure.is_some() || copied.failure.is_some());
         let is_recorded = failure.is_none();
-        if let Some(failure) =
-            failure.filter(|failure| !is_urgent && !matches!(failure.store_error(), Some(Error::Full(_))))
+        if let Some(failure) = failure
+            && !is_urgent
+            && !matches!(failure.store_error(), Some(Error::Full(_)))
         {
             return Err(failure);
         }
-        let Gone { lines, ended_clusters } = collector.remove(&scope, &pass).await?;
+        let removed = collector.remove(&pass, &copied).await?;
+        self.job.shadow.second_half(&pass, collector).await; //SHADOW
         let mut copies = Vec::new();
-        for cluster in ended_clusters.iter().filter(|cluster| manifest.backups[*cluster].is_copy) {
-            assert_ne!(*cluster, manifest.lines[own].cluster, "this cluster's own last full backup would be removed");
-            if remove_copy(&**bucket, self.location.name(), cluster).await? {
-                copies.push(cluster);
+        for (cluster, backup) in &manifest.backups {
+            let of_cluster = Vec::from_iter(manifest.lines.iter().filter(|line| line.cluster == *cluster));
+            if backup.is_copy
+                && !of_cluster.is_empty()
+                && of_cluster.iter().all(|line| removed.of(&line.directory(archive)).has_ended)
+            {
+                assert_ne!(*cluster, own.cluster, "this cluster's own last full backup would be removed");
+                if remove_copy(&**bucket, self.location.name(), cluster).await? {
+                    copies.push(cluster);
+                }
             }
         }
-        if !is_recorded || !lines.is_empty() || !copies.is_empty() {
+        if !is_recorded || !copies.is_empty() || removed.0.values().any(|tally| tally.is_gone) {
             let edit = |manifest: &mut Manifest| {
-                pass.record(manifest);
+                copied.record(manifest);
                 manifest.backups.retain(|cluster, _| !copies.contains(&cluster));
-                let is_over = |standing| matches!(standing, Standing::Former | Standing::Beside);
-                manifest.lines.retain(|line| {
-                    let is_gone =
-                        lines.iter().any(|gone| gone.cluster == line.cluster && gone.timeline == line.timeline);
-                    !is_over(line.standing) || !is_gone
-                });
+                removed.record(manifest, archive);
             };
             self.keeper.update(&edit).await?;
         }
-        Ok(pass.failure.map_or(Ok(()), Err)?)
+        copied.failure.map_or(Ok(()), Err)?;
+        let own = collector.survey.timelines.iter().find(|timeline| timeline.directory == own.directory(archive));
+        Ok(own.and_then(|own| own.listed.clone()))
     }
 }
 

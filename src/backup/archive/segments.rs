@@ -26,11 +26,13 @@ const SEGMENTS_PER_REPORT: u32 = 16;
 
 impl Archiver {
     /// Uploads the entries up to `upto`, which has a command, and records the progress in the cluster.
+    /// `asked_at` is a time at which there was no later write yet.
     pub(super) async fn upload_log(
         &self,
         bucket: &dyn Bucket,
         at: &mut TimelineCursor,
         upto: u64,
+        asked_at: Option<UnixTime>,
     ) -> Result<(), Failure> {
         let mut segments = 0;
         let place = place_of(&at.timeline)?;
@@ -45,7 +47,8 @@ impl Archiver {
             self.recorder.confirm(&place, EntryId { term: last.term, index: last.index }).await;
             segments += 1;
             if segments % SEGMENTS_PER_REPORT == 0 || at.next > upto {
-                self.store.archive().set_archived(None, at.next - 1).await?;
+                let saved = if at.next > upto { asked_at.unwrap_or(at.time) } else { at.time };
+                self.store.archive().set_archived(None, at.next - 1, Some(saved)).await?;
             }
         }
         Ok(())

@@ -2,24 +2,21 @@
 //! has to upload its pages again.
 //!
 //! A listing shows objects that are missing, replaced or in cold storage. To detect corruption, each new object is read
-//! back once, and a *scrub* rereads all objects in turn in the course of a week. The manifest records how far the scrub
-//! has come, so the next leader continues from there.
+//! back once, and so is each one that the weekly scrub suspects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::time::Instant;
-
-use super::pages::{Inventory, ObjectId, list_needed, verify};
-use super::restorable::BYTES_READ_MAX;
+use super::pages::{Inventory, Object, ObjectId, verify};
 use super::timelines::{Indexed, Timeline};
+use super::view;
 use crate::fetch::Error;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::Bucket;
 
-/// Time in which all objects are read once more.
-const REREAD_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Up to this size, the pages or the segments of a timeline are read at once. Reading more would take minutes, while
+/// an operator waits.
+pub(crate) const BYTES_READ_MAX: u64 = 256 << 20;
 
 /// What a leader knows of the objects of its timeline.
 #[derive(Default)]
@@ -29,9 +26,8 @@ pub(super) struct Soundness {
     /// Index of the newest base backup when the leader began to watch. Objects up to this index aren't read back as new
     /// objects. If all objects together are small, it is 0, so that they are all read.
     first: Option<u64>,
-    /// The last object that the scrub has chosen, and when the next one is due.
-    last_reread: Option<ObjectId>,
-    reread_at: Option<Instant>,
+    /// The objects that have to be read, because the scrub or an earlier leader has found them damaged.
+    pub suspects: BTreeSet<ObjectId>,
     /// The roots that can't be read.
     unreadable: Vec<(u64, Error)>,
 }
@@ -44,17 +40,17 @@ struct Seen {
 }
 
 impl Soundness {
-    /// Continues the scrub after the object with the name `scrubbed`. If that isn't the name of an object of pages, the
-    /// scrub starts at the beginning.
-    pub(super) fn after(scrubbed: &str) -> Self {
-        let last = ObjectId::parse(scrubbed).map(|(_, id)| id);
-        Self { last_reread: last, ..Self::default() }
+    /// Returns one that reads all objects back, however old they are.
+    pub(super) fn thorough() -> Self {
+        Self { first: Some(0), ..Self::default() }
     }
 
-    /// Returns the name of the object that the scrub has reached.
-    pub(super) fn scrubbed(&self) -> Option<String> {
-        let (object, _) = self.inventory.objects().find(|(object, _)| Some(object.id) == self.last_reread)?;
-        Some(object.name())
+    pub(super) fn objects(&self) -> impl Iterator<Item = &Object> {
+        self.inventory.objects().map(|(object, _)| object)
+    }
+
+    pub(super) fn has_read_all(&self) -> bool {
+        self.seen.values().all(|seen| seen.is_read)
     }
 
     /// Checks the objects that the base backups of `timeline` need. Unless `is_full` is set, only the objects of the
@@ -66,27 +62,29 @@ impl Soundness {
         is_full: bool,
         bytes_max: u64,
     ) -> Result<(), Error> {
-        let Some(Indexed { index: newest, .. }) = timeline.bases.last() else { return Ok(()) };
+        let Some(Indexed { index: newest, .. }) = timeline.bases.last().or(timeline.kept.last()) else { return Ok(()) };
         self.unreadable = self.inventory.update(bucket, &[&timeline.kept[..], &timeline.bases].concat()).await?;
         self.seen.retain(|id, _| self.inventory.has(id));
         let objects = self.inventory.objects().filter(|(_, users)| is_full || users.contains(newest));
         let objects: Vec<_> = objects.map(|(object, _)| object.clone()).collect();
-        let listed = list_needed(&**bucket, objects.iter().collect()).await?;
+        let listed = view::pages(&**bucket, objects.iter().collect()).await?;
         let is_small = objects.iter().map(|object| u64::from(object.size)).sum::<u64>() <= BYTES_READ_MAX;
         let first = *self.first.get_or_insert(if is_small { 0 } else { *newest });
-        self.choose_reread();
+        self.suspects.retain(|id| self.inventory.has(id));
         let mut bytes = 0;
         // The newest ones come first.
         for object in objects.iter().rev() {
             let fault = object.check_listed(&listed).err();
-            let listed = listed.get(&object.id).map(|listed| (listed.size, listed.written));
+            let listed = listed[&object.id].object().map(|listed| (listed.size, listed.written));
             // An object that is shared from another timeline counts as old, because its index can't be compared with
             // the indexes of this timeline.
             let is_old = object.id.index <= first || first > 0 && *object.directory != *timeline.directory;
             let seen = self.seen.entry(object.id).or_insert(Seen { listed, is_read: is_old, fault: None });
             // After an error of the object store, read the object again. Somebody may have restored it from cold
             // storage, or have given the account its permission back.
-            seen.is_read &= !matches!(seen.fault, Some(Error::Store(_)));
+            if matches!(seen.fault, Some(Error::Store(_))) || self.suspects.contains(&object.id) {
+                seen.is_read = false;
+            }
             if seen.listed != listed || fault.is_some() {
                 *seen = Seen { listed, is_read: fault.is_some(), fault: fault.or(seen.fault.take()) };
             }
@@ -99,21 +97,11 @@ impl Soundness {
                 };
                 seen.is_read = true;
             }
+            if seen.is_read {
+                self.suspects.remove(&object.id);
+            }
         }
         Ok(())
-    }
-
-    /// Marks the objects that are due for the scrub as unread.
-    fn choose_reread(&mut self) {
-        let pause = REREAD_PERIOD / self.seen.len().max(1) as u32;
-        let due = self.reread_at.get_or_insert(Instant::now() + pause);
-        while *due <= Instant::now() {
-            let after = self.seen.keys().find(|id| Some(**id) > self.last_reread);
-            let Some(next) = after.or(self.seen.keys().next()).copied() else { return };
-            self.seen.entry(next).and_modify(|seen| seen.is_read = false);
-            self.last_reread = Some(next);
-            *due += pause;
-        }
     }
 
     /// Returns why base backups can't be restored, by their indexes.
@@ -132,6 +120,12 @@ impl Soundness {
 
     /// Returns the objects that no new base backup may use.
     pub(super) fn unsound(&self) -> BTreeSet<ObjectId> {
-        self.seen.iter().filter(|(_, seen)| seen.fault.is_some()).map(|(id, _)| *id).collect()
+        self.seen
+            .iter()
+            .filter(|(_, seen)| seen.fault.is_some())
+            .map(|(id, _)| id)
+            .chain(&self.suspects)
+            .copied()
+            .collect()
     }
 }

@@ -12,6 +12,7 @@ use futures::{StreamExt, stream};
 
 use super::prefetch::Prefetch;
 use super::timelines::{self, Indexed, LastEntry, Segments, Timeline};
+use super::view;
 use crate::fetch::Error;
 use rqlite_objects::{self as objects, Bucket};
 
@@ -105,8 +106,7 @@ impl Span<'_> {
         // A listing that lags may lack a segment although it has later ones. If the segment exists after all, this
         // check fails without reporting a gap, and the next check covers the later segments.
         let unless_there = async |first: u64| {
-            let is_there = bucket.head(&timelines::segment_name(self.directory, first)).await?.is_some();
-            if is_there {
+            if view::segment(&**bucket, self.directory, first).await?.is_some() {
                 Err(objects::Error::Failed("the store's listing lacks a segment".into()).into())
             } else {
                 Ok::<_, Error>(missing(first))

@@ -188,11 +188,6 @@ pub async fn segment_at(segments: &mut Segments, index: u64) -> Result<Option<Li
     Ok(found)
 }
 
-/// Whether the name is that of a base backup, a segment or a proof.
-pub(crate) fn is_ours(name: &str) -> bool {
-    parse(name).is_some()
-}
-
 /// Splits the name of an object into the directory of its timeline, its kind and its index.
 fn parse(name: &str) -> Option<(&str, &str, u64)> {
     let (rest, file) = name.rsplit_once('/')?;
@@ -205,7 +200,7 @@ fn parse(name: &str) -> Option<(&str, &str, u64)> {
         "proof" => file.strip_suffix(".txt")?,
         _ => return None,
     };
-    Some((timeline, kind, index.parse().ok().filter(|_| index.len() == 20)?))
+    if index.len() == 20 { Some((timeline, kind, index.parse().ok()?)) } else { None }
 }
 
 impl Timeline {
@@ -230,14 +225,14 @@ impl Timeline {
         Ok(Self { bases, kept, proofs, ..Self::new(directory) })
     }
 
+    /// Returns the id of the cluster that has written it.
+    pub(crate) fn cluster(&self) -> &str {
+        split_directory(&self.directory).1.split('/').next().unwrap_or_default()
+    }
+
     /// Returns all its roots: in `base/`, `kept/` and `retired/`.
     pub(crate) fn roots(&self) -> impl Iterator<Item = &Indexed> {
         self.bases.iter().chain(&self.kept).chain(&self.retired)
-    }
-
-    /// Returns the names of all its roots, relative to the timeline's directory.
-    pub(crate) fn root_names(&self) -> impl Iterator<Item = String> {
-        self.roots().map(|root| root.object.name[self.directory.len()..].into())
     }
 
     /// Adds the root with this relative `name`, unless it is there already. Its size and its time are 0.
@@ -259,26 +254,6 @@ impl Timeline {
         if let Err(at) = roots.binary_search_by(|other| other.object.name.cmp(&root.name)) {
             roots.insert(at, Indexed { index, object: root });
         }
-    }
-
-    /// Adds the base backups that the manifest has `recorded`, but a listing hasn't shown. A kept base backup is added
-    /// even if it is missing, so that its loss is reported. Unlike the others, its state can't be reached by replaying
-    /// the log from an older base backup.
-    pub(crate) async fn add_recorded(&mut self, bucket: &dyn Bucket, recorded: Self) -> Result<(), Error> {
-        self.known_segment = recorded.known_segment;
-        let is_listed = |index: &u64| self.bases.iter().chain(&self.kept).any(|listed| listed.index == *index);
-        let unlisted = |roots: Vec<Indexed>| -> Vec<String> {
-            roots.into_iter().filter(|root| !is_listed(&root.index)).map(|root| root.object.name).collect()
-        };
-        let bases = unlisted(recorded.bases);
-        let kept = unlisted(recorded.kept);
-        for (name, found) in bases.iter().zip(bucket.head_all(&bases).await?) {
-            if let Some(found) = found {
-                self.add(ListedObject { name: name.clone(), size: found.size, ..ListedObject::default() });
-            }
-        }
-        kept.into_iter().for_each(|name| self.add(ListedObject { name, ..ListedObject::default() }));
-        Ok(())
     }
 
     /// Returns the base backups that are older than all of [`Timeline::bases`], each with its index and its time.

@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 
-use super::archiver::Archiver;
+use super::archiver::{Archiver, has_begun};
 use super::timelines::{self, Indexed, SegmentReader, Timeline};
 use crate::fetch::Error;
 use rqlite_base::world::UnixTime;
-use rqlite_objects::{Bucket, ListedObject, Location};
+use rqlite_objects::{Bucket, ListedObject};
 use rqlite_store::archive::Archived;
-use rqlite_store::points::TimelineEntry;
+
+use super::ancestry::{Ancestor, Ancestry};
+use rqlite_store::timeline::TimelineState;
 use rqlite_store::writes::Outcome;
 
 /// Number of segment names that are cached, so that one listing serves many segments.
@@ -24,11 +26,12 @@ const SEGMENTS_MAX: usize = 256;
 pub const LEADER_CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// A cursor that moves backwards through the archive.
-pub struct ArchiveCursor {
+pub struct ArchiveCursor<'a> {
+    archiver: &'a Archiver,
     bucket: Box<dyn Bucket>,
-    location: Location,
-    cluster_id: String,
     timeline: Timeline,
+    /// It is read only when the cursor leaves the timeline that the cluster writes.
+    ancestry: Option<Ancestry>,
     /// The segments before this entry haven't been returned yet.
     end: u64,
     /// If set, only entries from before this time are wanted.
@@ -37,20 +40,30 @@ pub struct ArchiveCursor {
     segments: VecDeque<Indexed>,
 }
 
-impl ArchiveCursor {
+impl<'a> ArchiveCursor<'a> {
     /// Opens a cursor just before the entry at `end` of the timeline `name`. It may skip entries from after `until`.
     pub async fn open(
-        archiver: &Archiver,
+        archiver: &'a Archiver,
         cluster_id: &str,
         name: &str,
         end: u64,
         until: Option<UnixTime>,
     ) -> Result<Self, Error> {
         let bucket = archiver.bucket()?;
-        let location = archiver.location.clone();
-        let timeline = Timeline::open(&*bucket, &timelines::directory(&location, cluster_id, name)).await?;
-        let segments = VecDeque::new();
-        let mut cursor = Self { bucket, location, cluster_id: cluster_id.into(), timeline, end, until, segments };
+        let directory = timelines::directory(&archiver.location, cluster_id, name);
+        let timeline = Timeline { name: name.into(), ..Timeline::new(&directory) };
+        let mut cursor = Self { archiver, bucket, timeline, ancestry: None, end, until, segments: VecDeque::new() };
+        if !has_begun(name) {
+            return Ok(cursor);
+        }
+        cursor.timeline = Timeline::open(&*cursor.bucket, &directory).await?;
+        if cursor.timeline.bases.is_empty()
+            && let Some(found) =
+                cursor.ancestors().await?.iter().find(|found| found.range.timeline.name == name).cloned()
+        {
+            cursor.timeline = found.range.timeline;
+            cursor.end = end.min(found.last.saturating_add(1));
+        }
         cursor.skip().await?;
         Ok(cursor)
     }
@@ -69,24 +82,46 @@ impl ArchiveCursor {
     /// doesn't want.
     pub async fn older(&mut self) -> Result<Option<TruncatedEntries>, Error> {
         loop {
-            if self.segments.is_empty() {
+            if self.segments.is_empty() && has_begun(&self.timeline.name) {
                 self.list().await?;
             }
             if let Some(Indexed { index: first, object: segment }) = self.segments.pop_back() {
                 let end = mem::replace(&mut self.end, first);
                 return Ok(Some(TruncatedEntries::open(&*self.bucket, &segment, end).await?));
             }
-            let Some(Indexed { object: oldest, .. }) = self.timeline.bases.first() else { return Ok(None) };
-            let TimelineEntry { timeline: name, index: last } =
-                timelines::describe(&*self.bucket, &oldest.name).await?.previous;
-            if name.is_empty() {
-                return Ok(None);
-            }
-            let directory = timelines::directory(&self.location, &self.cluster_id, &name);
-            self.timeline = Timeline::open(&*self.bucket, &directory).await?;
-            self.end = self.end.min(last + 1);
+            let Some(Ancestor { range, last, is_recovered, .. }) = self.predecessor().await? else { return Ok(None) };
+            self.timeline = range.timeline;
+            // Each cluster counts its entries anew.
+            self.end = last.saturating_add(1).min(if is_recovered { u64::MAX } else { self.end });
             self.skip().await?;
         }
+    }
+
+    async fn ancestors(&mut self) -> Result<&[Ancestor], Error> {
+        let Archiver { http, location, store, .. } = self.archiver;
+        let ancestry = match self.ancestry.take() {
+            Some(ancestry) => ancestry,
+            None => Ancestry::read(http, location, store).await?.1,
+        };
+        Ok(&self.ancestry.insert(ancestry).ancestors)
+    }
+
+    async fn predecessor(&mut self) -> Result<Option<Ancestor>, Error> {
+        let name = self.timeline.name.clone();
+        let previous = match (TimelineState::decode(&name), self.timeline.bases.first()) {
+            (TimelineState::Beginning { after }, _) => after.known(),
+            (_, Some(oldest)) => timelines::describe(&*self.bucket, &oldest.object.name).await?.previous.known(),
+            (_, None) => None,
+        };
+        // Most clusters have only one timeline, and needn't ask for the others.
+        if previous.is_none() && self.archiver.store.archive().origin().is_empty() {
+            return Ok(None);
+        }
+        let mut ancestors = self.ancestors().await?.iter();
+        if has_begun(&name) {
+            ancestors.find(|ancestor| ancestor.range.timeline.name == name);
+        }
+        Ok(ancestors.next().cloned())
     }
 
     /// Looks up the last segments before `end`.
@@ -131,7 +166,7 @@ impl ArchiveCursor {
 pub struct TruncatedEntries {
     reader: SegmentReader,
     /// What follows from this entry on is left out.
-    end: u64,
+    pub end: u64,
 }
 
 impl TruncatedEntries {

@@ -100,6 +100,31 @@ struct Source {
     forbidden_at: Option<Instant>,
 }
 
+impl OwnTimeline {
+    /// Writes these facts into the manifest's entry for the timeline. `writer` names this process, which encrypts to these keys.
+    fn state(&self, line: &mut Line, writer: &str, encrypt_to: Vec<String>) {
+        line.timeline.clone_from(&self.name);
+        if line.writer.is_empty() {
+            line.writer = writer.into();
+        }
+        line.is_managed |= self.from == 0;
+        line.shares.extend(self.shares.iter().cloned());
+        if let Some(OwnBase { root, reached, segment }) = &self.base {
+            line.roots.insert(root.clone());
+            line.reached = line.reached.max(*reached);
+            line.segment = line.segment.max(*segment);
+        }
+
+        if line.keys.last().map_or(&[][..], |last| &last.encrypt_to) != encrypt_to {
+            // If the last key period doesn't begin before this process's first entry, another leader with other keys
+            // has written in between. The new period then begins after what the timeline has reached.
+            let is_first = line.keys.last().is_none_or(|last| last.from < self.from);
+            let from = if is_first { self.from } else { line.reached + 1 };
+            line.keys.push(KeyPeriod { from, encrypt_to });
+        }
+    }
+}
+
 impl Known {
     pub(crate) fn line(&self) -> Option<&Line> {
         self.own.map(|own| &self.manifest.lines[own])
@@ -256,7 +281,10 @@ impl Keeper {
         self.state_facts(&mut manifest, &facts, &view);
         let is_stored = condition.is_some();
         let differs = manifest != before || source.version.is_none();
-        if let Some(condition) = condition.filter(|_| differs && !manifest.lines.is_empty()) {
+        if let Some(condition) = condition
+            && differs
+            && !manifest.lines.is_empty()
+        {
             self.confirm_leadership().await?;
             let is_new = condition == Condition::Absent;
             manifest.location = location.to_string();
@@ -272,7 +300,10 @@ impl Keeper {
         source.manifest = Some(manifest.clone());
         let own = self.own_line(&manifest, &facts, &view.leader.cluster);
         let mut now = self.facts.lock();
-        if let Some(timeline) = now.timeline.as_mut().filter(|_| own.is_some() && is_stored) {
+        if let Some(timeline) = &mut now.timeline
+            && own.is_some()
+            && is_stored
+        {
             // The root is recorded now. Retention may move it later, so later updates must not add its old name again.
             let recorded = facts.timeline.as_ref().and_then(|timeline| timeline.base.as_ref());
             timeline.base.take_if(|base| recorded.is_some_and(|recorded| recorded.root == base.root));
@@ -405,7 +436,7 @@ impl Keeper {
             line.is_managed |= line.timeline.is_empty() && timeline.is_none();
         }
         if let Some(timeline) = timeline {
-            self.state_timeline(line, timeline);
+            timeline.state(line, &self.store.members().identity().hello().run, self.settings.location.encrypt_to());
         }
         if let Some(backup) = &facts.backup {
             manifest.record_backup(cluster, backup);
@@ -423,26 +454,33 @@ impl Keeper {
             line.ended_ms = now_ms;
         }
     }
+}
 
-    fn state_timeline(&self, line: &mut Line, timeline: &OwnTimeline) {
-        line.timeline.clone_from(&timeline.name);
-        if line.writer.is_empty() {
-            line.writer = self.store.members().identity().hello().run;
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn own(from: u64, reached: u64) -> OwnTimeline {
+        let base = OwnBase { root: format!("base/{reached}"), reached, segment: reached };
+        OwnTimeline { name: "t".into(), from, base: Some(base), ..OwnTimeline::default() }
+    }
+
+    #[test]
+    fn a_late_update_of_an_earlier_leader_takes_nothing_back() {
+        let mut line = Line::default();
+        own(11, 20).state(&mut line, "later", Vec::new());
+        assert!(!line.is_managed, "only a timeline that is recorded from its beginning may be removed");
+        own(0, 10).state(&mut line, "earlier", Vec::new());
+        assert_eq!((line.reached, line.segment, line.roots.len(), line.is_managed), (20, 20, 2, true));
+    }
+
+    #[test]
+    fn leaders_with_different_keys_begin_a_period_at_each_turn() {
+        let mut line = Line::default();
+        for (from, reached, key) in [(0, 10, "a"), (0, 12, "a"), (15, 20, "b"), (0, 12, "a")] {
+            own(from, reached).state(&mut line, "writer", vec![key.into()]);
         }
-        line.is_managed |= timeline.from == 0;
-        line.shares.extend(timeline.shares.iter().cloned());
-        if let Some(OwnBase { root, reached, segment }) = &timeline.base {
-            line.roots.insert(root.clone());
-            line.reached = line.reached.max(*reached);
-            line.segment = line.segment.max(*segment);
-        }
-        let encrypt_to = self.settings.location.encrypt_to();
-        if line.keys.last().map_or(&[][..], |last| &last.encrypt_to) != encrypt_to {
-            // If the last key period doesn't begin before this process's first entry, another leader with other keys
-            // has written in between. The new period then begins after what the timeline has reached.
-            let is_first = line.keys.last().is_none_or(|last| last.from < timeline.from);
-            let from = if is_first { timeline.from } else { line.reached + 1 };
-            line.keys.push(KeyPeriod { from, encrypt_to });
-        }
+        let periods = line.keys.iter().map(|period| (period.from, &*period.encrypt_to[0]));
+        assert_eq!(Vec::from_iter(periods), [(0, "a"), (15, "b"), (21, "a")]);
     }
 }

@@ -46,7 +46,7 @@ impl FullBackup {
     /// backups, because only a compressed backup has the labels in its body too.
     pub(crate) fn with_recorded_labels(self, manifest: &Manifest) -> Self {
         let record = manifest.backups.values().find(|record| record.name == self.name && record.size == self.size);
-        record.filter(|_| self.labels.as_ref().is_some_and(Labels::is_empty)).map_or(self, Self::from)
+        if self.labels.as_ref().is_some_and(Labels::is_empty) { record.map_or(self, Self::from) } else { self }
     }
 
     /// Returns the cluster that has made the backup.

@@ -3,10 +3,11 @@
 use futures::TryStreamExt;
 
 use crate::archive::timelines::{self, Indexed, LastEntry, SegmentReader, Timeline};
+use crate::archive::view;
 use crate::fetch::Error;
 use crate::manifest::Line;
 use rqlite_base::world::UnixTime;
-use rqlite_objects::{Bucket, ListedObject};
+use rqlite_objects::Bucket;
 use rqlite_store::backup::DatabaseState;
 
 /// A timeline, and where it ends.
@@ -83,12 +84,8 @@ impl TimelineEnd {
 
     /// Makes the segment that begins at `first` the last one, if it exists. Returns whether it does.
     async fn extend(&mut self, bucket: &dyn Bucket, first: u64) -> Result<bool, Error> {
-        let name = timelines::segment_name(&self.timeline.directory, first);
-        let Some(found) = bucket.head(&name).await.map_err(|error| Error::from(error).naming(&name))? else {
-            return Ok(false);
-        };
-        self.last_segment =
-            Some(Indexed { index: first, object: ListedObject { name, size: found.size, ..ListedObject::default() } });
+        let Some(segment) = view::segment(bucket, &self.timeline.directory, first).await? else { return Ok(false) };
+        self.last_segment = Some(segment);
         self.highest = self.highest.max(first);
         Ok(true)
     }

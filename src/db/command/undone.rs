@@ -35,6 +35,8 @@ pub struct Undone {
     pub writes: Writes,
     /// The parameters that have named tables, in lower case. Empty means all tables.
     tables: Vec<String>,
+    /// The other parameters, which select some of the writes.
+    selection: Vec<String>,
 }
 
 impl WriteNumber {
@@ -78,29 +80,32 @@ impl Writes {
 }
 
 impl Undone {
-    /// `table_parameters` names the tables as in a query string: `&table=NAME` for each.
-    pub fn new(writes: Writes, table_parameters: &str) -> Self {
-        Self { writes, tables: table_parameters.split('&').skip(1).map(str::to_ascii_lowercase).collect() }
+    /// `parameters` is a part of a query string: `&table=NAME` for each table, and those of a selection.
+    pub fn new(writes: Writes, parameters: &str) -> Self {
+        let (tables, selection): (Vec<String>, _) =
+            parameters.split('&').skip(1).map(String::from).partition(|one| one.starts_with("table="));
+        Self { writes, tables: tables.iter().map(|table| table.to_ascii_lowercase()).collect(), selection }
     }
 
     /// Decodes [`Outline::undone`](super::Outline::undone), which is how a log entry stores this value. Returns `None`
     /// if the entry has restored a recovery point instead of reverting writes.
     pub fn parse(description: &str) -> Option<Self> {
-        let mut parameters = description.strip_prefix("write=")?.split('&');
-        let writes = Writes::parse(parameters.next()?)?;
-        Some(Self { writes, tables: parameters.map(str::to_ascii_lowercase).collect() })
+        let rest = description.strip_prefix("write=")?;
+        let (writes, parameters) = rest.split_at(rest.find('&').unwrap_or(rest.len()));
+        Some(Self::new(Writes::parse(writes)?, parameters))
     }
 
     /// Returns what an undo of the whole entry at `index` reverts.
     pub fn entry(index: u64) -> Self {
         let write = WriteNumber { index, request: None };
-        Self { writes: Writes { timeline: None, first: write, last: write }, tables: Vec::new() }
+        Self::new(Writes { timeline: None, first: write, last: write }, "")
     }
 
     /// Whether this undo has reverted everything that `other` would.
     pub fn covers(&self, other: &Self) -> bool {
         let has_tables = !other.tables.is_empty() && other.tables.iter().all(|table| self.tables.contains(table));
-        self.writes.covers(&other.writes) && (self.tables.is_empty() || has_tables)
+        let has_selection = self.selection.iter().all(|condition| other.selection.contains(condition));
+        self.writes.covers(&other.writes) && has_selection && (self.tables.is_empty() || has_tables)
     }
 }
 

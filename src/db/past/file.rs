@@ -16,7 +16,7 @@ use rqlite_base::world::{Disk, File, Open, Stat, World};
 #[derive(Clone)]
 pub struct DatabaseFile {
     pub path: PathBuf,
-    layer: Option<Arc<Layer>>,
+    pub(super) layer: Option<Arc<Layer>>,
 }
 
 impl From<PathBuf> for DatabaseFile {

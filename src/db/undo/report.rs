@@ -80,6 +80,32 @@ impl Report {
         self.tables.iter().map(|table| table.counts.kept).sum()
     }
 
+    /// Adds the rows that `other`, the report of another part of the same undo, has kept.
+    pub fn add_kept(&mut self, other: &Self) {
+        let Some(conflicts) = &other.conflicts else { return };
+        self.conflicts =
+            Some(abbreviate(Sha256::new_with_prefix(self.conflicts.take().unwrap_or_default() + conflicts)));
+        for TableReport { name, columns, counts, kept, .. } in other.tables.iter().filter(|table| table.counts.kept > 0)
+        {
+            let listed = || self.tables.iter().flat_map(|table| &table.kept);
+            let bytes: usize = listed().flat_map(|row| &row.sample.row).map(size).sum();
+            let room = if bytes < KEPT_BYTES_MAX { KEPT_ROWS_MAX.saturating_sub(listed().count()) } else { 0 };
+            let at =
+                self.tables.iter().position(|table| table.name == *name && table.columns == *columns).unwrap_or_else(
+                    || {
+                        self.tables.push(TableReport {
+                            name: name.clone(),
+                            columns: columns.clone(),
+                            ..TableReport::default()
+                        });
+                        self.tables.len() - 1
+                    },
+                );
+            self.tables[at].counts.kept += counts.kept;
+            self.tables[at].kept.extend(kept.iter().take(room).cloned());
+        }
+    }
+
     pub fn is_complete(&self) -> bool {
         self.refusal.is_none() && self.kept_schema.is_none() && self.kept() == 0
     }
@@ -169,7 +195,7 @@ impl Planner<'_> {
         for print in query.query_map([], |row| row.get::<_, String>(0))? {
             digest.update(print?);
         }
-        Ok(digest.finalize()[..8].iter().map(|byte| format!("{byte:02x}")).collect())
+        Ok(abbreviate(digest))
     }
 
     /// Calls `each` for the first `count` rows of `change` that meet a `condition`, while it returns true.
@@ -244,6 +270,10 @@ impl Described {
         }
         sample
     }
+}
+
+fn abbreviate(digest: Sha256) -> String {
+    digest.finalize()[..8].iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn size(value: &Value) -> usize {

@@ -186,8 +186,13 @@ impl States {
         pragmas.iter().try_for_each(|pragma| Ok(_ = self.connection.pragma(&format!("{name}.{pragma}"))?))
     }
 
-    /// Returns the reason if a page of a state could not be read. SQLite's own error only says that a read has failed.
-    pub fn failure(&self) -> Option<String> {
+    /// Replaces `result` with the real cause if a page of one of the states could not be read. SQLite reports only that a
+    /// read failed, and reports nothing if our own code read the page.
+    pub fn explain<T>(&self, result: Result<T>) -> Result<T> {
+        self.failure().map_or(result, |why| Err(crate::SqlError::generic(why).into()))
+    }
+
+    fn failure(&self) -> Option<String> {
         let StateFiles { before, after, now, .. } = &self.files;
         [before, now]
             .into_iter()
@@ -218,6 +223,11 @@ impl States {
     /// Records the file of a new plan or settlement, and removes the file of the previous trial.
     pub(super) fn replace_plan(&self, path: &Path) -> Result<()> {
         Ok(self.plan.replace(Some(path.into())).map_or(Ok(()), |earlier| self.files.disk.remove(&earlier))?)
+    }
+
+    /// Closes the states, and returns the result of the last trial.
+    pub fn into_result(self) -> Option<DatabaseFile> {
+        self.result.take()
     }
 
     pub(super) fn result_schema(&self) -> Arc<Schema> {

@@ -8,12 +8,13 @@ use tokio::time::Instant;
 use super::memory::{ELECTION_WINDOW, Memory};
 use super::problem::{self as kind, Problem, Remedy, Subject, Wait};
 use crate::state::Api;
-use rqlite_backup::backups::{AutoBackups, Duty};
+use rqlite_backup::backups::{AutoBackups, Upkeep};
 use rqlite_base::go;
 use rqlite_base::go::bytes::friendly;
 use rqlite_db::database::Paths;
 use rqlite_store::Store;
 use rqlite_store::members::Lag;
+use rqlite_store::schedule::Duty;
 
 /// The disk is reported as low if it has fewer free bytes than this.
 const DISK_FREE_MIN: u64 = 1_000_000_000;
@@ -71,6 +72,7 @@ pub(super) fn examine(api: &Api, memory: &mut Memory, has_stepped_down: bool) ->
         }));
         if store.is_leader() {
             found.extend(backups(api.backups().as_deref()));
+            found.extend(overdue_duties(store));
         }
     } else {
         found.push(match blocker {
@@ -320,6 +322,17 @@ fn cluster(store: &Store, memory: &Memory) -> Vec<Problem> {
     found
 }
 
+fn overdue_duties(store: &Store) -> Vec<Problem> {
+    let problem = |(duty, age): (Duty, Duration)| {
+        let error = store.schedule().last(duty).error;
+        let why = if error.is_empty() { error } else { format!(": {error}") };
+        let age = go::Duration::from_std(Duration::from_secs(age.as_secs()));
+        Problem::new(&kind::DUTY_OVERDUE, format!("the duty {} hasn't succeeded for {age}{why}", duty.name()))
+            .about(Subject::Duty(duty.name()))
+    };
+    store.schedule().overdue().into_iter().map(problem).collect()
+}
+
 /// Returns the problems of a leader's backups.
 fn backups(backups: Option<&AutoBackups>) -> Vec<Problem> {
     let Some(backups) = backups else {
@@ -342,14 +355,14 @@ fn backups(backups: Option<&AutoBackups>) -> Vec<Problem> {
     // A failed removal of old backups is the exception: it is always reported, because the removal may help to get
     // uploads working again.
     let has_failed = backups.failure().or(backups.archiver().and_then(|archiver| archiver.failure())).is_some();
-    let of_archive = |duty| backups.archiver().and_then(|archiver| archiver.duty_error(duty));
+    let of_archive = |duty| backups.archiver().and_then(|archiver| archiver.upkeep_error(duty));
     let check = backups
-        .duty_error(Duty::Check)
+        .upkeep_error(Upkeep::Check)
         .filter(|_| damaged.is_none())
-        .or(of_archive(Duty::Check))
+        .or(of_archive(Upkeep::Check))
         .or(backups.manifest_error());
     found.extend(check.filter(|_| !has_failed).map(|text| Problem::new(&kind::CHECKS_FAIL, text).logged()));
-    let removal = backups.duty_error(Duty::Removal).or(of_archive(Duty::Removal));
+    let removal = backups.upkeep_error(Upkeep::Removal).or(of_archive(Upkeep::Removal));
     found.extend(removal.map(|text| Problem::new(&kind::CLEANUP_FAILS, text).logged()));
     found.extend(backups.conflict().map(|text| Problem::new(&kind::NOT_CURRENT, text)));
     found.extend(backups.lost_store().map(|text| Problem::new(&kind::STORE_LOST, text)));

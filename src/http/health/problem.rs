@@ -70,6 +70,7 @@ kinds! {
     STORE_LOST = "backup_store_lost", Error, "the-store-has-vanished", Some("the store of the backups is the known one");
     CHANGES_FAIL = "changes_fail", Error, "changes-arent-delivered", None;
     VACUUM = "vacuum_unfinished", Warning, "a-vacuum-is-unfinished", Some("a VACUUM has run to its end");
+    DUTY_OVERDUE = "duty_overdue", Warning, "a-duty-is-overdue", Some("no periodic duty is overdue any more");
     INTERNAL_ERROR = "internal_error", Error, "a-bug-has-ended-some-work", Some("no bug has ended any work for an hour");
     NO_BACKUPS = "no_backups", Advice, "there-are-no-backups", None;
     NO_RECOVERY_WINDOW = "no_recovery_window", Advice, "there-is-no-recovery-window", None;
@@ -93,7 +94,7 @@ impl Kind {
             NOT_CURRENT,
             STORE_LOST,
         ];
-        of_backups.contains(self) || [LINK_SLOW, NODE_LAGS, VACUUM].contains(self)
+        of_backups.contains(self) || [LINK_SLOW, NODE_LAGS, VACUUM, DUTY_OVERDUE].contains(self)
     }
 }
 
@@ -106,6 +107,8 @@ pub(super) enum Subject {
     File(usize),
     /// The repair with this number.
     Repair(u64),
+    /// The periodic duty with this name.
+    Duty(&'static str),
     Wait(Wait),
     Remedy(Remedy),
     FullBackup,

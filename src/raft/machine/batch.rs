@@ -16,6 +16,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::{Machine, Response};
+use crate::applied::Times;
 use crate::attestation::{Digest, IndexedDigest, after_entry};
 use crate::runs::{self, Runs};
 use crate::types::{Entry, LogId, StoredMembership};
@@ -73,6 +74,7 @@ struct Committed {
     time_ms: u64,
     digest: Option<Digest>,
     runs: Runs,
+    times: Times,
 }
 
 impl Machine {
@@ -167,6 +169,7 @@ impl Machine {
                     time_ms: self.applied.time_ms,
                     digest: self.applied.digest,
                     runs: self.applied.runs.clone(),
+                    times: self.applied.times,
                 };
             }
             let has_company = self.database.writer().is_sharing() || n + 1 < entries.len();
@@ -188,7 +191,7 @@ impl Machine {
 
     /// Restores the state of the last commit, after the database has rolled back the shared transaction.
     fn roll_back(&mut self, batch: &mut Batch) {
-        let Committed { responses, last_command, last_applied, last_change, time_ms, digest, runs } =
+        let Committed { responses, last_command, last_applied, last_change, time_ms, digest, runs, times } =
             batch.committed.clone();
         let first = last_applied.map_or(0, |id| id.index + 1);
         let cause = first + (batch.responses.len() - responses) as u64;
@@ -205,6 +208,7 @@ impl Machine {
         self.applied.time_ms = time_ms;
         self.applied.digest = digest;
         self.applied.runs = runs;
+        self.applied.times = times;
         self.count_changes();
     }
 
@@ -264,7 +268,7 @@ impl Machine {
         if self.applied.last_applied != Some(log_id) {
             self.applied.last_applied = Some(log_id);
             let has_changed = self.applied.last_change == Some(log_id);
-            self.applied.runs.note(log_id, if has_changed { write } else { None });
+            self.applied.note_entry(log_id, if has_changed { write } else { None });
             let loaded = &self.applied.loaded_sha256;
             let digest = self.applied.digest;
             self.applied.digest = digest.map(|digest| after_entry(&digest, log_id.index, &response, loaded));

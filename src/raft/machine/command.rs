@@ -1,7 +1,7 @@
 //! Applies the command of an entry: what each kind of command does to the replicated state.
 
 use super::{Machine, Refusal, Response};
-use crate::applied::Applied;
+use crate::applied::{Applied, FULL_BACKUP};
 use crate::attestation;
 use crate::load::{Load, Spool};
 use crate::runs::{self, Runs};
@@ -211,6 +211,12 @@ impl Machine {
         if let Some(location) = settings.backup_location {
             self.applied.backup_location = location;
         }
+        if let Some(record) = settings.duty {
+            self.applied.record_duty(record);
+        }
+        if let Some(saved) = settings.saved {
+            self.applied.note_saved(saved);
+        }
         if let Some(archived) = settings.archived {
             self.applied.archived = archived;
         }
@@ -222,6 +228,9 @@ impl Machine {
     fn require_fingerprint(&mut self, log_id: LogId, fingerprint: String) -> Result<(), Fault> {
         if fingerprint == self.applied.fingerprint {
             return Ok(());
+        }
+        if !self.applied.fingerprint.is_empty() {
+            self.applied.want_inspection();
         }
         self.applied.fingerprint = fingerprint;
         // If the log archive hasn't reached the previous switch of SQLite yet, keep that switch's index, because the
@@ -244,6 +253,17 @@ impl Machine {
             self.database.raise_format_version(level)?;
             if (self.applied.format_version + 1..=level).contains(&runs::FORMAT_VERSION) {
                 self.applied.runs = Runs::before(self.applied.last_change);
+                self.applied.times.scheduled_ms = self.applied.time_ms;
+                let backed_up = self
+                    .applied
+                    .duties
+                    .iter()
+                    .find(|record| record.duty == FULL_BACKUP)
+                    .map_or(0, |record| record.position);
+                if self.last_change() > self.applied.archived.max(backed_up) {
+                    self.applied.times.unsaved_ms = self.applied.time_ms;
+                }
+
                 self.applied.began_with.clone_from(&self.applied.loaded_sha256);
             }
             self.applied.format_version = level;
@@ -410,9 +430,12 @@ impl Machine {
         };
         let digest = self.applied.digest.map(after);
         let mut before = self.applied.clone();
-        before.runs.note(log_id, write);
+        before.note_entry(log_id, write);
         if before.last_change.is_none() && before.format_version >= runs::FORMAT_VERSION {
             before.began_with.clone_from(&loaded_sha256);
+            if write.is_none() {
+                before.times.restored_ms = before.time_ms;
+            }
         }
         Applied { last_applied, last_change, foreign_keys, next_auto_vacuum: None, digest, loaded_sha256, ..before }
     }

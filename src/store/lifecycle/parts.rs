@@ -31,6 +31,7 @@ use crate::upkeep::attest::Attester;
 use crate::upkeep::checkpoint::Checkpointer;
 use crate::upkeep::damage::Damage;
 use crate::upkeep::free_space::FreeSpace;
+use crate::upkeep::schedule::Schedule;
 use crate::{Options, Store};
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{Lane, World};
@@ -88,6 +89,7 @@ pub(crate) struct Parts {
     pub settings: Arc<ClusterSettings>,
     pub sqlite_upgrade: Arc<SqliteUpgrade>,
     pub attester: Arc<Attester>,
+    pub schedule: Arc<Schedule>,
     pub damage: Arc<Damage>,
     /// Whether Raft was stopped because this node was removed from its cluster.
     pub is_retired: AtomicBool,
@@ -196,8 +198,21 @@ impl Parts {
             archive,
             damage
         });
-        let attester =
-            part!(Attester { world, options, raft, observed, leadership, members, format_version, proposer, damage });
+        let schedule = part!(Schedule { world, observed, leadership, proposer;
+            offers: Mutex::default(), pending: Mutex::default(), has_pending: Default::default(),
+            may_be_due: Default::default() });
+        let attester = part!(Attester {
+            world,
+            options,
+            raft,
+            observed,
+            leadership,
+            members,
+            format_version,
+            proposer,
+            damage,
+            schedule
+        });
         Self {
             world: world.clone(),
             paths,
@@ -228,6 +243,7 @@ impl Parts {
             sqlite_upgrade,
             attester,
             damage,
+            schedule,
             is_retired: AtomicBool::new(false),
         }
     }
@@ -289,6 +305,10 @@ impl Store {
 
     pub fn attester(&self) -> &Arc<Attester> {
         &self.parts.attester
+    }
+
+    pub fn schedule(&self) -> &Arc<Schedule> {
+        &self.parts.schedule
     }
 
     pub fn damage(&self) -> &Arc<Damage> {

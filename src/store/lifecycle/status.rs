@@ -63,6 +63,7 @@ impl Parts {
             "level": self.format_version.current(),
             "differences": self.settings.differences(),
             "attestation": self.attester.attestation_status(),
+            "duties": self.schedule.status(),
             "dir": dir.display().to_string(),
             "dir_size": dir_size,
             "dir_size_friendly": friendly(dir_size),

@@ -30,12 +30,12 @@ use crate::transfers::backup::{self, Backup, Backups, DatabaseState, Options};
 use rqlite_base::version;
 use rqlite_base::world::UnixTime;
 use rqlite_db::backup::Format;
-use rqlite_db::command::{Kind, Settings};
+use rqlite_db::command::{Kind, Saved, Settings};
 use rqlite_db::image::Image;
 use rqlite_db::past::{Changes, RecentPast};
 use rqlite_db::pin::{FilePin, RunningBackup};
 use rqlite_raft::Raft;
-use rqlite_raft::applied::Applied;
+use rqlite_raft::applied::{Applied, Times};
 use rqlite_raft::convert::{self, log_id};
 use rqlite_raft::machine::{Machine, Pinned};
 use rqlite_raft::observed::Observed;
@@ -115,12 +115,6 @@ pub struct Descent {
     pub backup_location: String,
 }
 
-/// Before format version 9, only the last load is known.
-fn origin(applied: &Applied) -> Origin {
-    let has_runs = applied.format_version >= runs::FORMAT_VERSION;
-    Origin::parse(if has_runs { &applied.began_with } else { &applied.loaded_sha256 })
-}
-
 /// Describes a base backup in the archive.
 #[derive(Clone, Debug, Default)]
 pub struct BaseBackup {
@@ -197,7 +191,11 @@ impl BaseBackup {
 
     /// Returns what the cluster's database began with.
     pub fn origin(&self) -> Origin {
-        origin(&self.applied)
+        Origin::parse(self.applied.origin())
+    }
+
+    pub fn times(&self) -> Times {
+        self.applied.times
     }
 
     /// Whether the entries after this base backup are still applied as they were when it was made: neither the SQLite
@@ -266,7 +264,7 @@ impl Archive {
         let last = applied.last_change.and(applied.last_applied)?;
         Some(Descent {
             cluster: ClusterId::parse(&applied.cluster_id)?,
-            origin: origin(&applied),
+            origin: Origin::parse(applied.origin()),
             runs: (applied.format_version >= runs::FORMAT_VERSION).then(|| applied.runs.to_vec()),
             applied: EntryId { term: last.leader_id.term, index: last.index },
             backup_location: applied.backup_location,
@@ -366,6 +364,25 @@ impl Archive {
             && !has_begun(&observed.timeline)
     }
 
+    /// Returns a value that changes when the database is written to, or the archive advances.
+    pub fn activity(&self) -> [u64; 2] {
+        [self.last_change(), self.observed.lock().archived]
+    }
+
+    /// See [`Descent::origin`]. This doesn't wait for the writer.
+    pub fn origin(&self) -> Origin {
+        Origin::parse(&self.observed.lock().origin)
+    }
+
+    pub fn times(&self) -> Times {
+        self.observed.lock().times
+    }
+
+    /// See [`Descent::backup_location`].
+    pub fn backup_location(&self) -> String {
+        self.observed.lock().backup_location.clone()
+    }
+
     /// Returns how many bytes of commands this process has applied.
     pub fn command_bytes(&self) -> u64 {
         self.observed.lock().command_bytes
@@ -379,8 +396,17 @@ impl Archive {
     /// Replicates the index of the last archived entry, and returns the index of the entry that records it. `timeline`
     /// is `Some` if the database continues a different timeline from here on. An empty name means that the archive has
     /// ended.
-    pub async fn set_archived(&self, timeline: Option<String>, archived: u64) -> Result<u64, Error> {
-        let settings = Settings { timeline, archived: Some(archived), ..Settings::default() };
+    ///
+    /// `saved` is a time before which no later write was made. It is `None` if the archive doesn't have the entries, but
+    /// merely doesn't need them.
+    pub async fn set_archived(
+        &self,
+        timeline: Option<String>,
+        archived: u64,
+        saved: Option<UnixTime>,
+    ) -> Result<u64, Error> {
+        let saved = saved.map(|time| Saved { index: archived, time_ms: time.as_millis() });
+        let settings = Settings { timeline, archived: Some(archived), saved, ..Settings::default() };
         Ok(self.proposer.propose(Kind::Settings(settings)).await?.index)
     }
 

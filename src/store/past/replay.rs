@@ -8,11 +8,12 @@ use super::archive::{Archived, BaseBackup};
 use crate::Error;
 use rqlite_base::world::{Chaos, Lane, Look, World};
 use rqlite_db::authorizer::Role;
-use rqlite_db::command::first_requests;
+
 use rqlite_db::connection::Connection;
 use rqlite_db::database::{Fault, Paths};
 use rqlite_db::digest::digest;
 use rqlite_db::past::DatabaseFile;
+use rqlite_db::table_set::TableSet;
 use rqlite_db::{SqlError, check, fingerprint};
 use rqlite_raft::applied::Applied;
 use rqlite_raft::machine::{Checkpoint, DiskSpace, Machine, Response};
@@ -51,13 +52,6 @@ impl Chaos for ReplayChaos {
     }
 }
 
-/// The first `requests` of the queued requests that share the entry at `index`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PartOfEntry {
-    pub index: u64,
-    pub requests: usize,
-}
-
 /// A database in a directory of its own.
 pub struct Replay {
     paths: Paths,
@@ -66,9 +60,8 @@ pub struct Replay {
     first: Option<DatabaseFile>,
     waiting: Vec<(Entry, bool)>,
     waiting_bytes: usize,
-    /// The entry within which the replay has to end. `None` once that entry was reached, or if the replay ends between
-    /// entries.
-    part: Option<PartOfEntry>,
+    /// The fingerprint of the base backup, if the replay began with one.
+    written_for: Option<String>,
 }
 
 impl Replay {
@@ -78,7 +71,11 @@ impl Replay {
         fingerprint_warning(world, base)?;
         let first = file.at(&*world.disk, Paths::new(directory).main(FIRST_GENERATION));
         let world = DatabaseFile::world(world, [&file]);
-        let replay = Self { first: Some(first), ..Self::begin_empty(&world, directory).await? };
+        let replay = Self {
+            first: Some(first),
+            written_for: Some(base.fingerprint.clone()),
+            ..Self::begin_empty(&world, directory).await?
+        };
         // Clear the required fingerprint, so that this program's SQLite applies the entries even if it differs from the
         // cluster's.
         let applied = Applied { fingerprint: String::new(), ..base.applied.clone() };
@@ -112,22 +109,11 @@ impl Replay {
             Ok::<_, Error>(())
         });
         begun.await?;
-        Ok(Self { paths, lane, first: None, waiting: Vec::new(), waiting_bytes: 0, part: None })
-    }
-
-    /// Lets the replay end in the middle of an entry.
-    pub fn up_to(self, part: Option<PartOfEntry>) -> Self {
-        Self { part, ..self }
+        Ok(Self { paths, lane, first: None, waiting: Vec::new(), waiting_bytes: 0, written_for: None })
     }
 
     /// Adds the next entry to the batch, and applies the batch when it is full.
-    pub async fn apply(&mut self, mut entry: Archived) -> Result<(), Error> {
-        if let Some(part) = self.part.filter(|part| part.index == entry.index)
-            && let Some(command) = entry.command.clone().and_then(|command| first_requests(command, part.requests))
-        {
-            entry.command = Some(command);
-            self.part = None;
-        }
+    pub async fn apply(&mut self, entry: Archived) -> Result<(), Error> {
         self.waiting_bytes += entry.command.as_ref().map_or(0, |command| command.len());
         self.waiting.push((entry.into_entry(), false));
         if self.waiting.len() < BATCH && self.waiting_bytes < BATCH_BYTES { Ok(()) } else { self.flush().await }
@@ -154,14 +140,25 @@ impl Replay {
         applied.await.map_err(Error::Replay)
     }
 
+    /// Returns what another replay needs to go on from here, and the tables from which this one may have deleted rows.
+    /// Returns `None` in the middle of a load, and before the first entry.
+    pub(super) async fn describe(&mut self) -> Result<Option<(BaseBackup, TableSet)>, Error> {
+        self.flush().await?;
+        let written_for = self.written_for.clone();
+        let described = self.lane.call(|machine| {
+            let machine = machine.as_ref().expect("opened before");
+            let mut base = BaseBackup::new(machine.applied().clone(), String::new())?;
+            base.fingerprint = written_for.unwrap_or(base.fingerprint);
+            let outcomes = machine.outcomes().lock();
+            let deletions = outcomes.first().map_or_else(TableSet::default, |first| outcomes.deleted_from(first));
+            machine.open_load().is_none().then_some((base, deletions))
+        });
+        Ok(described.await)
+    }
+
     /// Ends the replay, and returns the database. If the replay ends in the middle of a load, the result is the state
     /// before that load.
     pub async fn finish(mut self) -> Result<DatabaseFile, Error> {
-        if let Some(PartOfEntry { index, .. }) = self.part {
-            return Err(Error::Replay(Fault(format!(
-                "the requests in log entry {index} can't be told apart any more"
-            ))));
-        }
         self.flush().await?;
         let ended = self.lane.call(|machine| {
             let mut machine = machine.take().expect("opened before");

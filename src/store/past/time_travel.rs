@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use tokio::time::Instant;
 
+use super::course::Narrowed;
 use super::writes::AppliedLog;
 use crate::Error;
 use crate::statements::consistency::{Consistency, ReadBasis};
@@ -26,6 +27,7 @@ use rqlite_db::query::QueryOptions;
 use rqlite_db::read_memory::Limits;
 use rqlite_db::readers::{PoolLimits, Readers};
 use rqlite_db::temporary::TemporaryDirectory;
+use rqlite_db::undo::Report;
 
 /// A copy allows `READERS` concurrent reads, which may use one part in `MEMORY_PART` of the node's memory for reads.
 const READERS: usize = 4;
@@ -66,6 +68,8 @@ impl<'a> Source<'a> {
 /// A copy of the database as it was. Its files are removed when it is dropped.
 pub struct DatabaseCopy {
     pub point: RestoredPoint,
+    /// Set if the copy lacks the writes that an undo has selected. `point` is then the one before their range.
+    pub narrowed: Option<Narrowed>,
     file: DatabaseFile,
     readers: Readers,
     metrics: Arc<Metrics>,
@@ -144,7 +148,15 @@ impl DatabaseCopy {
         let file = file.at(disk, paths.main(0));
         let current = Arc::new(CurrentDatabase::new(0, Default::default()));
         let readers = Readers::new(&DatabaseFile::world(world, [&file]), &paths, current, bounds);
-        Ok(Self { point, file, readers, metrics, _directory: directory })
+        Ok(Self { point, narrowed: None, file, readers, metrics, _directory: directory })
+    }
+
+    /// Adds to the `report` of an undo the rows that were kept when this copy was narrowed.
+    fn with_kept(&self, mut report: Report) -> Report {
+        if let Some(narrowed) = &self.narrowed {
+            report.add_kept(&narrowed.kept);
+        }
+        report
     }
 
     /// Returns the error, if a part of the copy could not be read.

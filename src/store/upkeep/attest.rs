@@ -14,11 +14,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::damage::Damage;
+use super::schedule::{Duty, Outcome, Progress, Schedule, Worker};
 use crate::leadership::role::Leadership;
 use crate::membership::format_version::FormatVersion;
 use crate::membership::members::{Member, Members};
@@ -27,7 +29,7 @@ use crate::{Error, Store};
 use rqlite_base::format_version;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{UnixTime, World};
-use rqlite_db::command::{Distrust, Inspect, Kind};
+use rqlite_db::command::{Distrust, DutyRecord, Inspect, Kind};
 use rqlite_raft::Raft;
 use rqlite_raft::attestation::{Attestation, Digest, FORMAT_VERSION_MIN, Findings, IndexedDigest};
 use rqlite_raft::consensus::Proposed;
@@ -47,6 +49,9 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Number of bytes of the database file that one entry inspects. Such an entry blocks writes for about five
 /// milliseconds.
 const INSPECT_BYTES: u32 = 2 << 20;
+
+/// A scheduled inspection records its position after this many entries.
+const PIECES_PER_RUN: usize = 512;
 
 /// After each piece, the inspection pauses this many times as long as the piece took, so that writes go on.
 const PAUSE_FACTOR: u32 = 9;
@@ -108,7 +113,8 @@ fn compare(answers: &[NodeDigest]) -> Verdict {
 /// Compares the nodes whenever this one leads. Never returns.
 pub async fn watch(store: Store) {
     let attester = store.attester();
-    tokio::join!(attester.compare_always(), attester.inspect_regularly());
+    let _offer = store.schedule().offer(Duty::Inspection, "", attester.clone());
+    attester.compare_always().await;
 }
 
 /// Compares the nodes' data, and keeps the findings.
@@ -122,6 +128,19 @@ pub struct Attester {
     pub(crate) format_version: Arc<FormatVersion>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) damage: Arc<Damage>,
+    pub(crate) schedule: Arc<Schedule>,
+}
+
+impl Worker for Attester {
+    fn interval(&self, _: Duty) -> Option<Duration> {
+        let interval = self.options.maintenance.attest;
+        (!interval.is_zero() && self.attestation().last().is_some() && self.members.list().len() > 1)
+            .then_some(interval)
+    }
+
+    fn run(self: Arc<Self>, _: Duty, last: DutyRecord) -> Option<BoxFuture<'static, Outcome>> {
+        Some(Box::pin(async move { self.inspect_on_schedule(last.position as u32 + 1).await }))
+    }
 }
 
 impl Attester {
@@ -145,7 +164,7 @@ impl Attester {
         let began = Instant::now();
         let mut damage = None;
         let attested = async {
-            let last = self.inspect().await?;
+            let (last, _) = self.inspect(1, usize::MAX).await?;
             while !self.note_inspection(last) && self.attestation().findings().different.is_empty() {
                 if !self.leadership.is_leader() {
                     return Err(Error::LeadershipLost.into());
@@ -191,15 +210,17 @@ impl Attester {
         self.damage.finding().or_else(|| other().map(of_other))
     }
 
-    /// Adds the content of the whole database to the digests. Returns the index of the inspection's last entry.
-    async fn inspect(&self) -> Result<u64, Error> {
+    /// Adds at most so many `pieces` of the database to the digests, beginning with the page `from`. Returns the index of
+    /// the last entry, and the next page if there is one.
+    async fn inspect(&self, from: u32, pieces: usize) -> Result<(u64, Option<u32>), Error> {
         // An older release would stop at an `Inspect` entry, which it doesn't know.
         if !self.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
             return Err(Error::AttestationNotReady(format_version::release(FORMAT_VERSION_MIN)));
         }
-        let mut next = Some(1);
+        let mut next = Some(from);
         let mut last = 0;
-        while let Some(first) = next {
+        for _ in 0..pieces {
+            let Some(first) = next else { break };
             let began = Instant::now();
             let inspect = Kind::Inspect(Inspect { first, bytes: INSPECT_BYTES });
             let Proposed { index, response } = self.proposer.propose(inspect).await?;
@@ -208,7 +229,7 @@ impl Attester {
             last = index;
             sleep(began.elapsed() * PAUSE_FACTOR).await;
         }
-        Ok(last)
+        Ok((last, next))
     }
 
     /// Records that the inspection that ended with the entry `last` found no difference. Returns false, and records
@@ -288,7 +309,9 @@ impl Attester {
                 let agrees = |id: &str| answers.iter().any(|answer| answer.id == id && answer.digest.is_some());
                 attestation.update(|findings| {
                     findings.different.retain(|id| !agrees(id));
-                    findings.undecided_since *= u64::from(!findings.different.is_empty());
+                    if findings.different.is_empty() {
+                        findings.undecided_since = 0;
+                    }
                 });
             }
             if let Some(verdict) = &verdict
@@ -309,41 +332,24 @@ impl Attester {
         }
     }
 
-    /// Inspects the whole database at the interval of `-attest-int`, and whenever the cluster's SQLite fingerprint has
-    /// changed.
-    async fn inspect_regularly(&self) {
-        let interval = self.options.maintenance.attest;
-        // When this process began to lead, and the cluster's SQLite fingerprint at that time.
-        let mut began = None;
-        while !interval.is_zero() {
-            sleep(COMPARE_INTERVAL).await;
-            if !self.leadership.is_leader() || self.attestation().last().is_none() || self.members.list().len() < 2 {
-                began = None;
-                self.leadership.wait_for_leadership().await;
-                continue;
+    async fn inspect_on_schedule(&self, from: u32) -> Outcome {
+        match self.inspect(from, PIECES_PER_RUN).await {
+            Ok((_, Some(next))) => {
+                Outcome::Done(Progress { position: u64::from(next) - 1, is_unfinished: true, ..Progress::default() })
             }
-            let fingerprint = self.observed.lock().fingerprint.clone();
-            let (since, known) = began.get_or_insert_with(|| (Instant::now(), fingerprint.clone()));
-            let age = match self.attestation().findings().inspected_ms {
-                // The first inspection is due after a tenth of the interval, not at once, because a cluster that has
-                // just started has other work.
-                0 => since.elapsed() * 10,
-                last => self.world.clock.now().since(UnixTime::from_millis(last)),
-            };
-            if age < interval && *known == fingerprint {
-                continue;
-            }
-            *known = fingerprint;
-            match self.inspect().await {
-                Ok(last) => {
-                    while self.leadership.is_leader() && !self.note_inspection(last) {
-                        sleep(COMPARE_INTERVAL).await;
+            Ok((last, None)) => {
+                while !self.note_inspection(last) {
+                    if !self.leadership.is_leader() {
+                        return Outcome::Postponed;
                     }
+                    sleep(COMPARE_INTERVAL).await;
                 }
-                Err(error) => {
-                    tracing::debug!(%error, "the content of the nodes could not be compared; trying again");
-                    sleep(ANSWER_TIMEOUT).await;
-                }
+                Outcome::Done(Progress::default())
+            }
+            Err(error) => {
+                tracing::debug!(%error, "the content of the nodes could not be compared; trying again");
+                sleep(ANSWER_TIMEOUT).await;
+                Outcome::Postponed
             }
         }
     }
@@ -358,7 +364,7 @@ impl Attester {
             "equal_index": findings.equal_index,
             "equal_at": time(findings.equal_ms),
             "inspected_index": findings.inspected_index,
-            "inspected_at": time(findings.inspected_ms),
+            "inspected_at": time(findings.inspected_ms.max(self.schedule.last(Duty::Inspection).succeeded_ms)),
             "different": findings.different,
             "scrubbed_at": rfc3339(self.damage.scrub_status().sound_at),
         })

@@ -2,10 +2,14 @@
 //! them at the same point of the log. Otherwise the nodes could plan queries differently, and then hold different data
 //! (`docs/design/hazards.md#h10`).
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::BoxFuture;
+
+use super::schedule::{Duty, Outcome, Progress, Worker};
 use crate::{Error, Store};
-use rqlite_db::command::{Execute, Statement};
+use rqlite_db::command::{DutyRecord, Execute, Statement};
 use rqlite_db::value::StatementResult;
 
 /// Intervals of the periodic tasks; zero means never.
@@ -23,58 +27,59 @@ pub struct Options {
 /// and the checkpoint copies that to the main file.
 const VACUUM_SPACE: f64 = 2.5;
 
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Task {
-    Optimize,
-    Vacuum,
-}
-
-impl Task {
-    fn sql(self) -> &'static str {
-        match self {
-            Self::Optimize => "PRAGMA optimize",
-            Self::Vacuum => "VACUUM",
-        }
-    }
-}
-
-/// Runs both commands at their intervals.
+/// Offers both duties to the schedule. Never returns.
 pub async fn watch(store: Store) {
-    let Options { optimize, vacuum, .. } = store.parts.options.maintenance.clone();
-    tokio::join!(every(&store, optimize, Task::Optimize), every(&store, vacuum, Task::Vacuum));
+    let worker = Arc::new(Maintenance(store.clone()));
+    let _offers = [Duty::Optimize, Duty::Vacuum].map(|duty| store.schedule().offer(duty, "", worker.clone()));
+    std::future::pending().await
 }
 
-async fn every(store: &Store, interval: Duration, task: Task) {
-    while !interval.is_zero() {
-        tokio::time::sleep(interval).await;
-        if !store.is_leader() {
-            continue;
+struct Maintenance(Store);
+
+impl Worker for Maintenance {
+    fn interval(&self, duty: Duty) -> Option<Duration> {
+        let Options { optimize, vacuum, .. } = self.0.parts.options.maintenance;
+        let interval = if duty == Duty::Vacuum { vacuum } else { optimize };
+        (!interval.is_zero() && self.0.is_ready()).then_some(interval)
+    }
+
+    fn run(self: Arc<Self>, duty: Duty, _: DutyRecord) -> Option<BoxFuture<'static, Outcome>> {
+        Some(Box::pin(async move { maintain(&self.0, duty).await }))
+    }
+}
+
+async fn maintain(store: &Store, duty: Duty) -> Outcome {
+    let counters = &store.parts.metrics.store;
+    let (sql, done, failed) = if duty == Duty::Vacuum {
+        ("VACUUM", &counters.num_auto_vacuums, &counters.num_auto_vacuums_failed)
+    } else {
+        ("PRAGMA optimize", &counters.num_auto_optimizes, &counters.num_auto_optimizes_failed)
+    };
+    match propose(store, duty, sql).await {
+        Ok(()) => {
+            done.increment();
+            Outcome::Done(Progress::default())
         }
-        let counters = &store.parts.metrics.store;
-        let (done, failed) = match task {
-            Task::Vacuum => (&counters.num_auto_vacuums, &counters.num_auto_vacuums_failed),
-            Task::Optimize => (&counters.num_auto_optimizes, &counters.num_auto_optimizes_failed),
-        };
-        match propose(store, task).await {
-            Ok(()) => done.increment(),
-            Err(error) => {
-                failed.increment();
-                let sql = task.sql();
-                tracing::warn!("the periodic {sql} failed; it runs again after its usual interval: {error}");
-            }
+        Err(
+            Error::NotReady | Error::LeaderNotFound | Error::QuorumLost | Error::LeadershipLost | Error::Stopped(_),
+        ) => Outcome::Postponed,
+        Err(error) => {
+            failed.increment();
+            tracing::warn!("the periodic {sql} failed; it runs again after its usual interval: {error}");
+            Outcome::Failed(error.to_string())
         }
     }
 }
 
-async fn propose(store: &Store, task: Task) -> Result<(), Error> {
-    if task == Task::Vacuum && !store.parts.executor.vacuums_in_parts() {
+async fn propose(store: &Store, duty: Duty, sql: &str) -> Result<(), Error> {
+    if duty == Duty::Vacuum && !store.parts.executor.vacuums_in_parts() {
         let need = (store.free_space().used().unwrap_or(0) as f64 * VACUUM_SPACE) as u64;
         let free = store.free_space().bytes().unwrap_or(0);
         if free < need {
             return Err(Error::DiskSpace { need, free });
         }
     }
-    let statement = Statement { sql: task.sql().into(), parameters: Vec::new() };
+    let statement = Statement { sql: sql.into(), parameters: Vec::new() };
     let request = Execute { statements: vec![statement].into(), transaction: false };
     let (executed, _) = store.execute(request, None).await?;
     // The entry is committed even if its statement has failed, so the outcome is in the result.

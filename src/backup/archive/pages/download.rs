@@ -1,13 +1,13 @@
 //! Reads a base backup of pages completely, object by object. Each page and each node is checked against its link.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use futures::TryStreamExt;
-use futures::future::ready;
+
 use parking_lot::Mutex;
 
 use super::Task;
@@ -15,11 +15,12 @@ use super::map::{Map, NewPath};
 use super::root::{Object, ObjectId, ROOT_BYTES_MAX, Root};
 use super::tree::{Link, Unpacker, frames, shorten};
 use crate::archive::timelines::{self, damaged};
+use crate::archive::view::{self, Presence};
 use crate::fetch::Error;
 use rqlite_base::world::disk::FREE_MIN;
 use rqlite_base::world::{File, Lane, Open, World};
 use rqlite_objects::encrypted::{NO_KEY, is_encrypted};
-use rqlite_objects::{self as objects, Bucket, ListedObject};
+use rqlite_objects::{self as objects, Bucket};
 use rqlite_store::archive::BaseBackup;
 
 /// Maximum number of objects, and of bytes, that are being downloaded or unpacked at the same time.
@@ -101,10 +102,10 @@ impl PagedBase {
         if self.objects().map(|object| u64::from(object.size)).sum::<u64>() < LONG_DOWNLOAD_BYTES {
             return Ok(());
         }
-        let listed = list_needed(&*self.bucket, self.objects().collect()).await?;
+        let listed = view::pages(&*self.bucket, self.objects().collect()).await?;
         // Objects in cold storage aren't checked. Somebody may have restored them for this download, which a listing
         // doesn't show.
-        let warm = self.objects().filter(|object| listed.get(&object.id).is_none_or(|listed| !listed.is_cold));
+        let warm = self.objects().filter(|object| !matches!(listed[&object.id], Presence::Cold(_)));
         warm.into_iter().try_for_each(|object| object.check_listed(&listed).inspect_err(|_| self.lost.add(object.id)))
     }
 
@@ -254,26 +255,6 @@ impl PagedBase {
     }
 }
 
-impl Object {
-    /// Fails if the result of [`list_needed`] shows that the object can't be read. A larger size than expected is
-    /// accepted, because encryption makes the object longer.
-    pub(crate) fn check_listed(&self, listed: &BTreeMap<ObjectId, ListedObject>) -> Result<(), Error> {
-        match listed.get(&self.id) {
-            None => Err(self.missing()),
-            Some(listed) if listed.is_cold => Err(objects::Error::Cold(
-                format!("{}, with pages of a base backup, is in cold storage", listed.name).into(),
-            )
-            .into()),
-            Some(listed) if listed.size < self.size.into() => Err(damaged(&listed.name, &"it is too short")),
-            Some(_) => Ok(()),
-        }
-    }
-
-    fn missing(&self) -> Error {
-        Error::Damaged(format!("{}, with pages of a base backup, is missing", self.name()))
-    }
-}
-
 /// Reads an object, and fails unless it is what was uploaded.
 pub(crate) async fn verify(bucket: &dyn Bucket, object: &Object) -> Result<(), Error> {
     let name = object.name();
@@ -298,42 +279,4 @@ async fn read(bucket: &dyn Bucket, name: &str, size: u64) -> Result<Vec<u8>, Err
         bytes.extend_from_slice(&more);
     }
     Ok(bytes)
-}
-
-/// Returns those of the `needed` objects that exist, and perhaps other objects too. A listing may lag, so each object
-/// that it lacks is looked up with a request of its own.
-pub(crate) async fn list_needed(
-    bucket: &dyn Bucket,
-    needed: Vec<&Object>,
-) -> Result<BTreeMap<ObjectId, ListedObject>, Error> {
-    let mut found = BTreeMap::new();
-    let directories: BTreeSet<&str> = needed.iter().map(|object| &*object.directory).collect();
-    for directory in directories {
-        let ids: Vec<ObjectId> =
-            needed.iter().filter(|object| *object.directory == *directory).map(|object| object.id).collect();
-        let oldest = ids.iter().map(|id| id.index).min().unwrap_or(0);
-        found.extend(list_objects(bucket, directory, oldest).await?);
-        let unlisted: Vec<ObjectId> = ids.into_iter().filter(|id| !found.contains_key(id)).collect();
-        let names: Vec<String> = unlisted.iter().map(|id| id.name(directory)).collect();
-        let infos = bucket.head_all(&names).await?;
-        for ((id, name), info) in unlisted.into_iter().zip(names).zip(infos) {
-            found.extend(info.map(|info| (id, ListedObject { name, size: info.size, ..ListedObject::default() })));
-        }
-    }
-    Ok(found)
-}
-
-/// Lists the objects of pages in the timeline in `directory` that base backups from `index` on have added.
-pub(crate) async fn list_objects(
-    bucket: &dyn Bucket,
-    directory: &str,
-    index: u64,
-) -> Result<BTreeMap<ObjectId, ListedObject>, Error> {
-    let pages = format!("{directory}pages/");
-    let listing = bucket.list_under(&pages, &format!("{pages}{index:020}"));
-    let identify = |listed: ListedObject| {
-        let id = ObjectId::parse(&listed.name).filter(|(found, _)| *found == directory).map(|(_, id)| id);
-        ready(Ok(id.map(|id| (id, listed))))
-    };
-    Ok(listing.try_filter_map(identify).try_collect().await?)
 }

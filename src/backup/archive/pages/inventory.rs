@@ -19,6 +19,8 @@ const READS_MAX: usize = 8;
 pub(crate) struct Inventory {
     /// The roots that were read, by name.
     roots: BTreeMap<String, ListedObject>,
+    /// The indexes of those among the present roots.
+    read: BTreeSet<u64>,
     /// The objects, each with the indexes of the first and the last root that use it. The roots in between use the
     /// object too, unless they come from a leader that had been deposed.
     objects: BTreeMap<ObjectId, (Object, RangeInclusive<u64>)>,
@@ -43,7 +45,10 @@ impl Inventory {
             let opened = join_all(new.iter().map(|root| PagedBase::open(bucket, &root.object.name))).await;
             for (Indexed { index, object: root }, base) in new.iter().copied().zip(opened) {
                 match base {
-                    Ok(base) => self.add(*index, root, &base),
+                    Ok(base) => {
+                        self.roots.insert(root.name.clone(), root.clone());
+                        self.add(*index, base.objects());
+                    }
                     Err(error) if error.affects_one_object() => unreadable.push((*index, error)),
                     Err(error) => return Err(error),
                 }
@@ -54,15 +59,26 @@ impl Inventory {
         let indexes: BTreeSet<u64> = names.values().copied().collect();
         self.roots.retain(|name, _| names.contains_key(&**name));
         self.objects.retain(|_, (_, users)| indexes.range(users.clone()).next().is_some());
+        self.read = roots
+            .iter()
+            .filter(|root| self.roots.get(&root.object.name) == Some(&root.object))
+            .map(|root| root.index)
+            .collect();
         Ok(unreadable)
     }
 
-    fn add(&mut self, index: u64, root: &ListedObject, base: &PagedBase) {
-        self.roots.insert(root.name.clone(), root.clone());
-        for object in base.objects() {
+    /// Notes that the root at `index` needs these `objects`.
+    pub(crate) fn add<'a>(&mut self, index: u64, objects: impl Iterator<Item = &'a Object>) {
+        self.read.insert(index);
+        for object in objects {
             let (_, users) = self.objects.entry(object.id).or_insert_with(|| (object.clone(), index..=index));
             *users = index.min(*users.start())..=index.max(*users.end());
         }
+    }
+
+    /// Whether the objects of the root at `index` are known.
+    pub(crate) fn has_read(&self, index: u64) -> bool {
+        self.read.contains(&index)
     }
 
     pub(crate) fn has(&self, id: &ObjectId) -> bool {

@@ -58,6 +58,19 @@ pub(crate) struct Object {
 }
 
 impl Object {
+    #[cfg(test)]
+    pub(crate) fn sample(directory: &str, id: ObjectId) -> Self {
+        Self {
+            id,
+            directory: directory.into(),
+            level: 0,
+            size: 1,
+            live: 1,
+            made: UnixTime::EPOCH,
+            hash: Hash::default(),
+        }
+    }
+
     pub(crate) fn name(&self) -> String {
         self.id.name(&self.directory)
     }

@@ -14,7 +14,8 @@ use tempfile::TempDir;
 
 use super::map::NewPath;
 use super::*;
-use crate::archive::garbage::{Collector, Scope};
+use crate::archive::retention::collector::{Collector, Pass};
+use crate::archive::retention::policy::{Agent, Policy};
 use crate::archive::tiers::Tiers;
 use crate::archive::timelines::{self, Indexed, Timeline};
 use crate::manifest::{Line, Manifest, Standing};
@@ -195,11 +196,19 @@ impl Site {
         let bucket = &self.bucket;
         let now = self.world.clock.now();
         let plain = &**bucket;
-        let names = &Default::default();
-        let scope =
-            Scope { bucket, plain, archive: "h/", manifest, own: 0, tends_others: false, names, keep, tiers, now };
-        let pass = collector.retire(&scope, false).await?;
-        if removes { collector.remove(&scope, &pass).await.map(drop) } else { Ok(()) }
+        let agent = Agent::Leader { own: TIMELINE.into(), tends_others: false };
+        let policy = Policy {
+            agent,
+            keep,
+            tiers,
+            names: Default::default(),
+            is_urgent: false,
+            now,
+            instant: tokio::time::Instant::now(),
+        };
+        let mut pass = Pass { bucket, plain, archive: "h/", manifest, policy, is_dry_run: false };
+        let copied = collector.copy_roots(&mut pass).await?;
+        if removes { collector.remove(&pass, &copied).await.map(drop) } else { Ok(()) }
     }
 
     async fn download(&self, name: &str) -> Result<Vec<u8>, String> {

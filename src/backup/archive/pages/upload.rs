@@ -11,10 +11,11 @@ use tokio::sync::oneshot;
 
 use super::Task;
 use super::build::{Batch, Builder, Filled, Plan, ReadPage};
-use super::download::{PagedBase, list_needed};
+use super::download::PagedBase;
 use super::map::{Map, NewPath};
 use super::root::{Object, ObjectId, Root};
 use super::tree::{FAN_OUT, Packer, hash};
+use crate::archive::view;
 use crate::fetch::Error;
 use rqlite_base::world::lanes::result_of;
 use rqlite_base::world::panics::spawn_contained;
@@ -121,7 +122,7 @@ impl Upload {
                 root: Root::empty(keys, page_size, fan_out),
                 map: Map::new(world.disk.clone(), new_path),
             });
-        let listed = list_needed(&*bucket, root.objects.values().collect()).await?;
+        let listed = view::pages(&*bucket, root.objects.values().collect()).await?;
         let is_unsound = |object: &Object| object.check_listed(&listed).is_err() || unsound.contains(&object.id);
         let evacuated = root.objects.iter().filter(|(_, object)| is_unsound(object)).map(|(key, _)| *key).collect();
         let id = ObjectId { index, random: world.entropy.next_u64() };

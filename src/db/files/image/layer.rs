@@ -74,21 +74,21 @@ impl Layer {
     }
 
     /// Notes that SQLite writes `length` bytes at `offset` to the file on the disk.
-    pub(super) fn note_write(&self, length: usize, offset: u64) {
+    pub(crate) fn note_write(&self, length: usize, offset: u64) {
         let size = self.image.page_size();
         assert!(length == size && offset.is_multiple_of(size as u64), "SQLite writes whole pages to a database");
         self.own.lock().written.insert((offset / size as u64) as u32 + 1);
     }
 
     /// Notes that SQLite truncates the file on the disk to `size` bytes.
-    pub(super) fn note_truncation(&self, size: u64) {
+    pub(crate) fn note_truncation(&self, size: u64) {
         let after = &mut self.own.lock().after;
         *after = (*after).min((size / self.image.page_size() as u64) as u32);
     }
 
     /// Returns whether the byte at `offset` comes from the file on the disk, and how many of the next `length` bytes
     /// come from the same source.
-    fn extent(&self, offset: u64, length: usize) -> (bool, usize) {
+    pub(crate) fn extent(&self, offset: u64, length: usize) -> (bool, usize) {
         let size = self.image.page_size() as u64;
         let own = self.own.lock();
         let is_own = |at: u64| at / size >= u64::from(own.after) || own.written.contains((at / size) as u32 + 1);

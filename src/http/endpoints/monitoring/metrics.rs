@@ -139,10 +139,19 @@ fn describe(api: &Api, registry: &mut Registry) {
         let help = "Time since a follower last responded to this leader";
         registry.register_with_unit("node_silence", help, Unit::Seconds, silence);
     }
+    if let Some(backups) = api.backups() {
+        let help = "Age of the oldest acknowledged write that the object store lacks, or 0: what a loss of all nodes would cost";
+        registry.register_with_unit(
+            "unsaved_writes_age",
+            help,
+            Unit::Seconds,
+            ConstGauge::new(backups.age_of_unsaved_writes().as_secs_f64()),
+        );
+    }
     if let Some(backups) = api.backups()
         && let Some(age) = backups.age()
     {
-        let help = "Upper bound on how long the database has had writes that no automatic backup contains";
+        let help = "Upper bound on how long the database has had writes that no full backup contains";
         registry.register_with_unit("backup_age", help, Unit::Seconds, ConstGauge::new(age.as_secs_f64()));
         let interval = ConstGauge::new(backups.job.settings.interval.as_secs_f64());
         registry.register_with_unit("backup_interval", "Time between two automatic backups", Unit::Seconds, interval);
@@ -155,7 +164,7 @@ fn describe(api: &Api, registry: &mut Registry) {
         let mut register = |name, help, time: Duration| {
             registry.register_with_unit(name, help, Unit::Seconds, ConstGauge::new(time.as_secs_f64()));
         };
-        let help = "Upper bound on how long writes have been missing from the log archive (the current RPO)";
+        let help = "Upper bound on how long writes have been missing from the log archive";
         register("history_age", help, age);
         let [first, last, proved] = archiver.restorable().map(UnixTime::since_epoch);
         let help = "Unix time of the oldest recovery point in the log archive, or 0";

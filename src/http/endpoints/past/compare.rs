@@ -19,10 +19,11 @@ use rqlite_backup::time_travel::own_timeline;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::phrases::BESIDE_ADVICE;
 use rqlite_base::world::disk::is_full;
+use rqlite_db::command::selection::Selection;
 use rqlite_db::command::undone::{Undone, Writes};
 use rqlite_db::undo::{self, Change, Counts, KeptRow, Report, Sample, SchemaChange, TableReport};
 use rqlite_db::value;
-use rqlite_store::replay::PartOfEntry;
+use rqlite_store::course::{Course, Narrowing, PartOfEntry};
 use rqlite_store::time_travel::Source;
 use rqlite_store::time_travel::undo::UndoStep;
 
@@ -36,6 +37,12 @@ parameters! {
         /// The write to undo, by its index in `/db/log`. `57.2` is the second of the queued requests in write 57, and
         /// `57..90` means all writes from 57 to 90.
         write: Option<String>,
+        /// Of the writes that `write` names, only those with this text in their SQL.
+        text: Option<String>,
+        /// Of these writes, only those of this user.
+        user: Option<String>,
+        /// Of these writes, only those from this IP address.
+        address: Option<String>,
         /// Only this table. May be repeated; without it, the whole database is meant.
         table: Vec<String>,
         /// Restores the one table under this name, beside the present one.
@@ -59,6 +66,7 @@ pub(crate) async fn handle(call: Call, Params(params): Params<UndoParams>, body:
     // An estimate of how long the restore will take. A restore repeats the whole comparison, and then also writes the
     // changes.
     json["seconds"] = ((began.elapsed() * 3 / 2).as_secs_f64().ceil() as u64).into();
+    add_selected(&mut json, &step);
     json["complete"] = report.is_complete().into();
     if let Some(why) = &report.refusal {
         json["refusal"] = explain(why).into();
@@ -80,12 +88,25 @@ pub(crate) async fn requested_step(call: &Call, params: &UndoParams) -> Result<(
     let beside = params.beside.clone();
     let timeout = params.forwarding.timeout;
     let mut writes = None;
+
+    let selection = log::selection([&params.text, &params.user, &params.address])?;
+    let is_narrowed = selection != Selection::default();
     let (before, after) = match (&params.at, &params.write) {
         _ if beside.is_some() && tables.len() != 1 => return refuse("beside needs one table"),
-        (Some(at), None) => (Moment { at: time_travel::parse_point(call, at)?, part: None }, None),
+        _ if is_narrowed && (params.write.is_none() || beside.is_some()) => {
+            return refuse("text, user and address need write, and don't work with beside");
+        }
+        (Some(at), None) => (Moment { at: time_travel::parse_point(call, at)?, course: Course::default() }, None),
         (None, Some(write)) if beside.is_some() => (find_writes(call, write, true).await?.before, None),
         (None, Some(write)) => {
-            let found = find_writes(call, write, false).await?;
+            let mut found = find_writes(call, write, is_narrowed).await?;
+            if is_narrowed {
+                // The state to go back to is the end of the range without the selected writes.
+                let [first, _] = found.writes.bounds();
+                found.before = found.after.clone();
+                found.before.course.narrowing =
+                    Some(Narrowing { first, selection: selection.clone(), tables: tables.clone() });
+            }
             writes = Some(found.writes);
             (found.before, Some(found.after))
         }
@@ -93,26 +114,27 @@ pub(crate) async fn requested_step(call: &Call, params: &UndoParams) -> Result<(
         (Some(_), Some(_)) => return refuse("either at or write must say what to restore, but not both"),
     };
     let understood = time_travel::understood(&before.at);
-    let open = |Moment { at, part }| time_travel::database_within(call, at, part, timeout);
+    let open = |Moment { at, course }| time_travel::database_within(call, at, course, timeout);
     let (before, after) = join(open(before), OptionFuture::from(after.map(open))).await;
     let before = before?;
     let after = after.transpose()?;
+    let parameters = selection_parameters(selection) + &table_parameters(&tables);
     let description = match &writes {
-        Some(writes) => format!("write={writes}{}", table_parameters(&tables)),
+        Some(writes) => format!("write={writes}{parameters}"),
         None => {
             let beside = beside.as_ref().map(|name| format!("{}&beside={name}", table_parameters(&tables)));
             format!("at={}{}", before.point.name(), beside.unwrap_or_default())
         }
     };
-    let undone = writes.map(|writes| Undone::new(writes, &table_parameters(&tables)));
+    let undone = writes.map(|writes| Undone::new(writes, &parameters));
     Ok((UndoStep { before, after, tables, beside, undone, description }, understood))
 }
 
 /// A state of the database that an undo compares.
+#[derive(Clone)]
 struct Moment {
     at: time_travel::At,
-    /// If several queued requests share the last log entry, this selects a position between two of them.
-    part: Option<PartOfEntry>,
+    course: Course,
 }
 
 /// The writes that a client has named, in canonical form, and the states just before and just after them.
@@ -125,8 +147,8 @@ struct FoundWrites {
 /// Resolves the parameter `write`.
 ///
 /// If several queued requests share an entry, the client has to say which request it means. That isn't required for the
-/// bounds of a range, or if only the state before the write is needed (`is_only_before`).
-async fn find_writes(call: &Call, text: &str, is_only_before: bool) -> Result<FoundWrites, Failure> {
+/// bounds of a range, or if the other parameters leave no doubt (`may_be_all`).
+async fn find_writes(call: &Call, text: &str, may_be_all: bool) -> Result<FoundWrites, Failure> {
     let refuse = |why: &str| Err(Failure::invalid(why));
     let Some(mut writes) = Writes::parse(text) else {
         return refuse("write must be the index of a write, as in /db/log, or a range such as 57..90");
@@ -147,7 +169,7 @@ async fn find_writes(call: &Call, text: &str, is_only_before: bool) -> Result<Fo
     let first_count = log::requests(call, timeline, first.index).await?;
     let last_count =
         if last.index == first.index { first_count } else { log::requests(call, timeline, last.index).await? };
-    let is_explicit = is_only_before || text.contains("..") || text.ends_with(".all");
+    let is_explicit = may_be_all || text.contains("..") || text.ends_with(".all");
     for (write, count) in [(&mut writes.first, first_count), (&mut writes.last, last_count)] {
         let index = write.index;
         match write.request {
@@ -167,7 +189,7 @@ async fn find_writes(call: &Call, text: &str, is_only_before: bool) -> Result<Fo
     let moment_after = |index: u64, requests: usize, count: usize| {
         let entry = RecoveryPoint::Entry { timeline: timeline.into(), index: index - u64::from(requests == 0) };
         let part = (1..count).contains(&requests).then_some(PartOfEntry { index, requests });
-        Moment { at: time_travel::At::Point(entry), part }
+        Moment { at: time_travel::At::Point(entry), course: Course { part, narrowing: None } }
     };
     let before = moment_after(first.index, first.request - 1, first_count);
     let after = moment_after(last.index, last.request.min(last_count), last_count);
@@ -255,6 +277,20 @@ fn to_json(value: &value::Value) -> Value {
         value::Value::Text(text) => String::from_utf8_lossy(text).into(),
         value::Value::Blob(blob) => BASE64_STANDARD.encode(blob).into(),
     }
+}
+
+/// Adds to a response how many writes a narrowed undo has selected.
+pub(super) fn add_selected(json: &mut Value, step: &UndoStep) {
+    if let Some(narrowed) = &step.before.narrowed {
+        json["writes"] = narrowed.writes.into();
+    }
+}
+
+fn selection_parameters(Selection { text, user, address }: Selection) -> String {
+    let values = ["text", "user", "address"].into_iter().zip([text, user, address.map(|address| address.to_string())]);
+    values
+        .filter_map(|(name, value)| Some(format!("&{name}={}", utf8_percent_encode(&value?, NON_ALPHANUMERIC))))
+        .collect()
 }
 
 /// Returns a part of a query string, with `&table=NAME` for each table.

@@ -11,6 +11,8 @@ mod page;
 mod redact;
 mod time;
 
+pub(super) use page::selection;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -22,8 +24,9 @@ use crate::requests::params::{AnyNode, Layout, Parameters, parameters};
 use crate::responses::error::cause;
 use crate::responses::response;
 use page::{Filter, Page};
-use rqlite_backup::archive::archiver::{Archiver, has_begun};
+use rqlite_backup::archive::archiver::Archiver;
 use rqlite_backup::archive::writes::ArchiveCursor;
+use rqlite_db::command::Author;
 use rqlite_store::archive::Archived;
 use rqlite_store::writes::AppliedEnd;
 
@@ -53,6 +56,9 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Log>) -> Result<Re
     // The values in old statements need the permission `history`, because they may have been deleted from the database
     // since. The authors of the writes are just as private.
     let sees_values = call.has_permission(Permission::History).await?;
+    if !sees_values && !filter.selection.has_author(&Author::default()) {
+        return Err(Failure::invalid("user and address need the permission history"));
+    }
     Ok(response::json(params.layout, &find(&call, filter, sees_values).await?.finish()))
 }
 
@@ -60,6 +66,9 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Log>) -> Result<Re
 pub(super) async fn requests(call: &Call, timeline: &str, index: u64) -> Result<usize, Failure> {
     let _held = call.api.memory.reserve(MEMORY_BYTES)?;
     let page = find(call, Filter::up_to(timeline, index), false).await?;
+    if page.has_left_timeline {
+        return Ok(1);
+    }
     let is_passed = page.end <= index;
     let page = page.finish();
     if !is_passed && page.get("next").is_some() {
@@ -75,11 +84,9 @@ async fn find(call: &Call, filter: Filter, sees_values: bool) -> Result<Page, Fa
     let deadline = Instant::now() + SEARCH_TIMEOUT;
     let AppliedEnd { cluster_id, timeline, next, time } = store.log().applied_end();
     let mut page = Page::new(filter, sees_values, (&timeline, next), time);
-    page.recent_from = store
-        .time_travel()
-        .recent_past_begins()
-        .filter(|_| store.time_travel().has_recent_past())
-        .map(|begins| begins.index);
+    if store.time_travel().has_recent_past() {
+        page.recent_from = store.time_travel().recent_past_begins().map(|begins| begins.index);
+    }
     if page.timeline == timeline {
         page.end = page.end.min(next);
         while page.should_continue(deadline) {
@@ -95,8 +102,7 @@ async fn find(call: &Call, filter: Filter, sees_values: bool) -> Result<Page, Fa
         }
     }
     let backups = call.api.backups();
-    let has_archive = has_begun(&page.timeline);
-    if let Some(archiver) = backups.as_ref().and_then(|backups| backups.archiver()).filter(|_| has_archive) {
+    if let Some(archiver) = backups.as_ref().and_then(|backups| backups.archiver()) {
         match find_in_archive(archiver, &cluster_id, &mut page, deadline).await {
             Ok(()) => {}
             // Return the writes that were found so far. The request for the next page continues here, and gets the
@@ -122,7 +128,9 @@ async fn find_in_archive(
     while page.should_continue(deadline)
         && let Some(mut segment) = archive.older().await.map_err(|error| Failure::Archive(cause(error)))?
     {
-        page.timeline = archive.timeline().into();
+        if page.timeline != archive.timeline() {
+            (page.timeline, page.end, page.has_left_timeline) = (archive.timeline().into(), segment.end, true);
+        }
         // A segment can only be read from oldest to newest, but the page needs the newest writes. The queue therefore
         // keeps only the last matches that fit.
         let mut found = VecDeque::new();

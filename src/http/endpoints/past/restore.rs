@@ -4,7 +4,9 @@
 use bytes::Bytes;
 use serde_json::json;
 
-use super::compare::{NO_BODY, UndoParams, add_kept_schema, counts, explain, requested_step, schema, table_parameters};
+use super::compare::{
+    NO_BODY, UndoParams, add_kept_schema, add_selected, counts, explain, requested_step, schema, table_parameters,
+};
 use super::time_travel;
 use crate::api::{Body, Call, Failure, Params, Response};
 use crate::middleware::proxy;
@@ -79,6 +81,7 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Restore>, body: Bo
         json["schema"] = schema(&report.schema);
     }
     add_kept_schema(&mut json, &report);
+    add_selected(&mut json, &step);
     json["tables"] = report.tables.iter().map(counts).collect();
     if index.is_some() {
         json["undo"] = format!("/db/restore?{undo}").into();

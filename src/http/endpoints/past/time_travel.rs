@@ -21,8 +21,8 @@ use rqlite_base::go::time::rfc3339;
 use rqlite_base::point_name;
 use rqlite_base::typed_time;
 use rqlite_base::world::UnixTime;
+use rqlite_store::course::Course;
 use rqlite_store::query::ConsistencyLevel;
-use rqlite_store::replay::PartOfEntry;
 use rqlite_store::time_travel::{DatabaseCopy, Source};
 
 /// The response header that says how the node has interpreted a time in `at`.
@@ -35,6 +35,7 @@ const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(2);
 const BEHIND: &str = "this node doesn't have the latest writes yet; retry later";
 
 /// The value of the parameter `at`.
+#[derive(Clone)]
 pub(crate) enum At {
     Point(RecoveryPoint),
     /// The name of a recovery point. Only a node with the log archive can look it up.
@@ -145,14 +146,14 @@ pub(crate) fn with_time(mut response: Response, time: Option<String>) -> Respons
 ///
 /// Errors: [`Failure::RetryLater`] while it is being restored.
 pub(crate) async fn database_at(call: &Call, point: At, timeout: Timeout) -> Result<Arc<DatabaseCopy>, Failure> {
-    database_within(call, point, None, timeout).await
+    database_within(call, point, Course::default(), timeout).await
 }
 
-/// Like [`database_at`], but if `part` is set, only the first requests of the last log entry are applied.
+/// Like [`database_at`], without what the `course` leaves out.
 pub(super) async fn database_within(
     call: &Call,
     at: At,
-    part: Option<PartOfEntry>,
+    course: Course,
     timeout: Timeout,
 ) -> Result<Arc<DatabaseCopy>, Failure> {
     let timeout = timeout.or_default();
@@ -181,7 +182,7 @@ pub(super) async fn database_within(
         _ => {}
     }
     let mut source = CopySource::new(&call.api.world, store, archiver);
-    source.part = part;
+    source.course = course;
     source.is_named = is_named;
     let copy = match call.api.time_travel.get(source, point.clone(), timeout).await {
         Err(error @ Error::TooOld(_)) => {

@@ -11,9 +11,9 @@ const RQLITE: &str = "associative blob_array compress db_timeout fmt freshness f
                       linearizable_timeout noleader nonvoters pretty q qualify_columns queue raft_index redirect seconds \
                       sync tables timeout timings trailing_logs transaction vacuum ver wait";
 
-/// A parameter that rqlite doesn't have, but that the endpoints which don't take it ignore nevertheless. The word is so
-/// common that existing clients may use it to label their requests.
-const COMMON_WORD: &str = "name";
+/// Parameters that rqlite doesn't have, but that the endpoints which don't take them ignore nevertheless. The words are
+/// so common that existing clients may use them to label their requests.
+const COMMON_WORDS: [&str; 3] = ["name", "user", "address"];
 
 /// How similar a name must be to be suggested, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.5;
@@ -27,8 +27,9 @@ pub(crate) fn check_honoured(
     offered: impl Fn() -> Vec<Description>,
     is_taken: impl Fn(&str) -> bool,
 ) -> Result<(), String> {
-    let is_ours =
-        |name| !RQLITE.split_whitespace().any(|theirs| theirs == name) && name != COMMON_WORD && is_taken(name);
+    let is_ours = |name| {
+        !RQLITE.split_whitespace().any(|theirs| theirs == name) && !COMMON_WORDS.contains(&name) && is_taken(name)
+    };
     match query.pairs().find(|(name, _)| find(known, name).is_none() && is_ours(*name)) {
         Some((name, _)) => {
             Err(format!("parameter {} doesn't apply here; {}", go::quote(name), advice(name, known, &offered())))

@@ -10,7 +10,8 @@ use tokio::time::Instant;
 use super::{DatabaseCopy, RestoredPoint, TimeTravel};
 use crate::Error;
 use crate::past::archive::BaseBackup;
-use crate::past::replay::{PartOfEntry, Replay};
+use crate::past::course::Course;
+use crate::past::replay::Replay;
 use crate::points::DatedEntry;
 use rqlite_base::world::UnixTime;
 use rqlite_db::image::Image;
@@ -40,14 +41,14 @@ impl TimeTravel {
         self.recent_past_begins().filter(|_| self.has_recent_past()).map(|begins| begins.time)
     }
 
-    /// Returns the database as it was after the entry at `index`, or after a `part` of that entry. The copy is labelled
+    /// Returns the database as it was after the entry at `index`, by way of this `course`. The copy is labelled
     /// with `timeline`. Returns `None` if that point is older than the recent past, or if this node can't provide it at
     /// the moment.
     pub async fn restore_recent(
         &self,
         timeline: &str,
         index: u64,
-        part: Option<PartOfEntry>,
+        course: &Course,
     ) -> Result<Option<DatabaseCopy>, Error> {
         if !self.consistency.is_ready() {
             return Ok(None);
@@ -58,14 +59,14 @@ impl TimeTravel {
         if index > last.max(applied) {
             return Ok(None);
         }
-        let Some((image, applied)) = self.past.image_before(index - u64::from(part.is_some())) else { return Ok(None) };
+        let Some((image, applied)) = self.past.image_before(course.latest_start(index)) else { return Ok(None) };
         let applied = Applied::decode(&applied).map_err(Error::database("reading the recent past"))?;
         let (directory, file) = self.layer_over(image)?;
         let (replay, mut next, mut time) = match BaseBackup::new(applied, String::new()) {
             Some(base) => (Replay::begin(&self.world, directory.path(), file, &base).await?, base.index + 1, base.time),
             None => (Replay::begin_empty(&self.world, directory.path()).await?, 0, UnixTime::EPOCH),
         };
-        let mut replay = replay.up_to(part);
+        let mut replay = course.steer(&self.world, directory.path(), replay);
         while next <= last {
             let entries = self.log.recent_entries_from(next, last).await?;
             next = entries.last().ok_or(Error::EntryPurged(next))?.index + 1;
@@ -74,8 +75,10 @@ impl TimeTravel {
                 replay.apply(entry).await?;
             }
         }
-        let file = replay.finish().await?;
-        self.open_copy(directory, &file, RestoredPoint { timeline: timeline.into(), index, time: Some(time) }).map(Some)
+        let (file, narrowed) = replay.finish().await?;
+        let copy =
+            self.open_copy(directory, &file, RestoredPoint { timeline: timeline.into(), index, time: Some(time) })?;
+        Ok(Some(DatabaseCopy { narrowed, ..copy }))
     }
 
     /// Returns the database as it is now, and the directory that has its file. Only the leader can do this.

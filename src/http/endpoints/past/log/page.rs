@@ -1,5 +1,7 @@
 //! Filters the writes for a page of `/db/log`, and limits their number and size.
 
+use std::net::IpAddr;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use serde_json::{Map, Value, json};
 use tokio::time::Instant;
@@ -15,6 +17,7 @@ use rqlite_base::go::time::rfc3339;
 use rqlite_base::sql::{self, Class, Verb, classify};
 use rqlite_base::typed_time;
 use rqlite_base::world::UnixTime;
+use rqlite_db::command::selection::Selection;
 use rqlite_db::command::writes::{self, Origin, Write, Written};
 use rqlite_db::command::{self, Author, Outline, Parameter};
 use rqlite_store::archive::Archived;
@@ -41,6 +44,10 @@ parameters! {
         table: Option<String>,
         /// Only writes with this text in their SQL.
         text: Option<String>,
+        /// Only writes of this user. Needs the permission `history`.
+        user: Option<String>,
+        /// Only writes from this IP address. Needs the permission `history`.
+        address: Option<String>,
         /// Only writes that have changed more rows than this.
         changed: Option<String>,
         /// Only writes that have deleted more rows than this.
@@ -57,8 +64,7 @@ parameters! {
 pub(crate) struct Filter {
     from: Option<UnixTime>,
     pub until: Option<UnixTime>,
-    /// The string to search for in the SQL, in lower case.
-    text: Option<String>,
+    pub selection: Selection,
     table: Option<String>,
     /// Only writes that have changed, or deleted, more rows than this.
     changed: Option<u32>,
@@ -74,6 +80,27 @@ struct Continuation {
     timeline: String,
     /// The list continues with the entries before this index.
     end: u64,
+}
+
+/// Parses the parameters `text`, `user` and `address`.
+pub(crate) fn selection([text, user, address]: [&Option<String>; 3]) -> Result<Selection, Failure> {
+    let address = address.as_deref().map(str::parse::<IpAddr>).transpose();
+    let address =
+        address.map_err(|_| Failure::invalid("address must be an IP address without a port, as /db/log shows it"))?;
+    Ok(Selection {
+        text: text.as_deref().map(str::to_lowercase),
+        user: user.clone(),
+        address: address.map(|address| address.to_canonical()),
+    })
+}
+
+/// Returns what an undo has reverted. Its selection is as private as the values and the authors of writes.
+fn undone(outline: &Outline, sees_values: bool) -> String {
+    let hide = |parameter: &str| match parameter.split_once('=') {
+        Some((name @ ("text" | "user" | "address"), _)) if !sees_values => format!("{name}=?"),
+        _ => parameter.into(),
+    };
+    Vec::from_iter(outline.undone.split('&').map(hide)).join("&")
 }
 
 impl Filter {
@@ -104,7 +131,7 @@ impl Filter {
         Ok(Self {
             from: time("from", &params.from)?,
             until: time("until", &params.until)?,
-            text: params.text.as_deref().map(str::to_lowercase),
+            selection: selection([&params.text, &params.user, &params.address])?,
             table: params.table.as_deref().map(str::to_lowercase),
             changed: rows("changed", &params.changed)?,
             deleted: rows("deleted", &params.deleted)?,
@@ -123,8 +150,9 @@ impl Filter {
     fn matches_outline(&self, write: Write<'_>, outline: &Outline, sees_values: bool) -> bool {
         let is_named = |table: &String| outline.tables.iter().any(|name| name.to_lowercase() == *table);
         let texts = write.statements().map(|one| if sees_values { one.sql.to_string() } else { redact(&one.sql) });
-        let mut texts = texts.chain((write.origin == Origin::Undo).then(|| format!("undo {}", outline.undone)));
-        let has_text = self.text.as_ref().is_none_or(|text| texts.any(|sql| sql.to_lowercase().contains(text)));
+        let mut texts =
+            texts.chain((write.origin == Origin::Undo).then(|| format!("undo {}", undone(outline, sees_values))));
+        let has_text = self.selection.text.is_none() || texts.any(|sql| self.selection.has_text(&sql));
         has_text && self.table.as_ref().is_none_or(is_named)
     }
 
@@ -144,9 +172,7 @@ impl Filter {
     }
 
     fn matches_sql(&self, sql: &str) -> bool {
-        let sql = sql.to_lowercase();
-        let has_text = self.text.as_ref().is_none_or(|text| sql.contains(text));
-        has_text && self.table.as_ref().is_none_or(|table| has_word(&sql, table))
+        self.selection.has_text(sql) && self.table.as_ref().is_none_or(|table| has_word(&sql.to_lowercase(), table))
     }
 }
 
@@ -175,6 +201,10 @@ pub(crate) struct Page {
     /// archive.
     pub timeline: String,
     pub end: u64,
+    /// Whether the search has gone on in an earlier timeline than it began in.
+    pub has_left_timeline: bool,
+    /// The timeline that the cluster writes.
+    own: String,
     /// The first recovery point in the node's recent past, if it has one.
     pub recent_from: Option<u64>,
     writes: Vec<Value>,
@@ -203,13 +233,26 @@ impl Page {
         (timeline, end): (&str, u64),
         time: Option<UnixTime>,
     ) -> Self {
-        let since = time.filter(|_| filter.next.is_none());
+        let since = if filter.next.is_none() { time } else { None };
+        let own = timeline.into();
         let Continuation { timeline, end } =
             filter.next.take().unwrap_or_else(|| Continuation { timeline: timeline.into(), end });
         let writes = Vec::new();
         let bytes = 0;
         let progress = Progress::Searching;
-        Self { filter, sees_values, timeline, end, recent_from: None, writes, bytes, since, progress }
+        Self {
+            filter,
+            sees_values,
+            timeline,
+            end,
+            has_left_timeline: false,
+            own,
+            recent_from: None,
+            writes,
+            bytes,
+            since,
+            progress,
+        }
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -236,12 +279,15 @@ impl Page {
 
     /// Whether the entry matches the filter, and the search is still running.
     pub(crate) fn matches(&self, entry: &Archived, outcome: Outcome) -> bool {
-        let Filter { from, until, text, table, .. } = &self.filter;
+        let Filter { from, until, selection, table, .. } = &self.filter;
         let is_possible = self.progress == Progress::Searching && entry.index < self.end;
-        let Some(command) = entry.command.as_deref().filter(|_| is_possible) else { return false };
+        let (Some(command), true) = (entry.command.as_deref(), is_possible) else { return false };
         let time = UnixTime::from_millis(writes::time_ms(command));
         let is_in_time = from.is_none_or(|from| time >= from) && until.is_none_or(|until| time < until);
-        let Some(write) = Write::of(command).filter(|_| is_in_time) else { return false };
+        if !is_in_time || !selection.has_author(&writes::author(command)) {
+            return false;
+        }
+        let Some(write) = Write::of(command) else { return false };
         if let Some(outline) = write.outline() {
             return self.filter.matches_rows(write, outcome)
                 && self.filter.matches_outline(write, &outline, self.sees_values)
@@ -251,7 +297,7 @@ impl Page {
             // A load or a boot affects all tables, so it matches any filter for tables, text or rows.
             Origin::Load(_) | Origin::Boot => true,
             _ if !self.filter.matches_rows(write, outcome) => false,
-            _ if text.is_none() && table.is_none() => true,
+            _ if selection.text.is_none() && table.is_none() => true,
             _ if self.sees_values => write.statements().any(|one| self.filter.matches_sql(&one.sql)),
             // Only the redacted SQL is searched. Otherwise a client could discover the hidden values by searching for
             // them.
@@ -313,6 +359,9 @@ impl Page {
             Origin::Undo => "undo",
         };
         let mut json = json!({"index": index, "time": rfc3339(Some(UnixTime::from_millis(writes::time_ms(command)))), "kind": kind});
+        if self.timeline != self.own && has_begun(&self.timeline) {
+            json["write"] = format!("{}/{index}", self.timeline).into();
+        }
         let author = if self.sees_values { writes::author(command) } else { Author::default() };
         if !author.user.is_empty() {
             json["user"] = author.user.as_str().into();
@@ -341,7 +390,7 @@ impl Page {
         let outline = write.outline().unwrap_or_default();
         let borders = write.borders();
         if write.origin == Origin::Undo {
-            json["undone"] = outline.undone.into();
+            json["undone"] = undone(&outline, self.sees_values).into();
         }
         if !borders.is_empty() {
             json["requests"] = (borders.len() + 1).into();

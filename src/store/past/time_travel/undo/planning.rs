@@ -10,14 +10,12 @@ use super::{Undo, UndoStep};
 use crate::Error;
 use crate::past::time_travel::Source;
 use rqlite_base::world::{Disk, Lane, Open, World};
-use rqlite_db::SqlError;
+
+use crate::past::narrowing::SCRATCH_PART;
 use rqlite_db::past::DatabaseFile;
 use rqlite_db::table_set::TableSet;
 use rqlite_db::temporary::{TemporaryDirectory, TemporaryFile};
 use rqlite_db::undo::{self, Deletions, Findings, Proved, Report, Settled, StateFiles, States, StopGuard};
-
-/// Each scratch file may use one part in this many of the free disk space.
-const SCRATCH_PART: u64 = 6;
 
 /// What planning has found.
 pub(super) struct Planned {
@@ -90,7 +88,8 @@ impl Undo {
                 None if step.is_whole() => undo::compare(&states).map(Proved::from),
                 None => undo::prove(&states, &step.tables),
             };
-            let Proved { report, plan: path, findings } = explain_failure(&states, proved)?;
+            let Proved { report, plan: path, findings } = states.explain(proved)?;
+            let report = step.before.with_kept(report);
             let Some(path) = path else { return Ok((report, None, false)) };
             if let Some(index) = undone_by {
                 let why =
@@ -98,13 +97,14 @@ impl Undo {
                 return Ok((Report { refusal: Some(why), ..report }, None, false));
             }
             disk.rename(&path, plan.path())?;
-            let findings = findings.filter(|_| will_settle);
-            *kept = findings.map(|findings| OpenStates {
-                states,
-                findings,
-                _directory: directory,
-                _permit: Box::new(permit),
-            });
+            if will_settle {
+                *kept = findings.map(|findings| OpenStates {
+                    states,
+                    findings,
+                    _directory: directory,
+                    _permit: Box::new(permit),
+                });
+            }
             Ok((report, Some(plan), kept.is_some()))
         });
         let planned = planned.await;
@@ -122,17 +122,18 @@ impl Undo {
     ) -> Result<Result<Settlement, undo::Error>, Error> {
         let (directory, latest) = self.time_travel.present_without_checkpoint().await?;
         let deletions = self.deletions(step);
+        let before = step.before.clone();
         let disk = self.world.disk.clone();
         let settling = settler.lane.call(move |kept| {
             let _directory = directory;
             let mut open = kept.take().expect("a settler has open states");
             let settled = undo::settle(&mut open.states, open.findings, &plan, latest, deletions);
-            Ok(match explain_failure(&open.states, settled)? {
+            Ok(match open.states.explain(settled)? {
                 Settled::Unchanged => Settlement::Unchanged,
                 Settled::Outdated => Settlement::Outdated,
-                Settled::Revised(report, None) => Settlement::Revised(report, None),
+                Settled::Revised(report, None) => Settlement::Revised(before.with_kept(report), None),
                 Settled::Revised(report, Some(path)) => match read_up_to(&*disk, &path, bytes_max)? {
-                    Some(bytes) => Settlement::Revised(report, Some(bytes)),
+                    Some(bytes) => Settlement::Revised(before.with_kept(report), Some(bytes)),
                     None => Settlement::Outdated,
                 },
             })
@@ -169,12 +170,6 @@ impl Drop for Settler {
         // Close and remove the files on the lane, because that takes time for large files.
         self.lane.begin(|kept| *kept = None);
     }
-}
-
-/// Replaces `result` with the real cause if a page of one of the states could not be read. SQLite reports only that a
-/// read failed, and reports nothing if our own code read the page.
-fn explain_failure<T>(states: &States, result: Result<T, undo::Error>) -> Result<T, undo::Error> {
-    states.failure().map_or(result, |why| Err(SqlError::generic(why).into()))
 }
 
 /// Returns the content of a file, unless it has more than `bytes_max`.

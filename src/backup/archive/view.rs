@@ -1,0 +1,196 @@
+//! What the log archive contains, as far as the object store shows it.
+//!
+//! A listing may lag: it lacks new objects, and still has removed ones. This module and its children are the only code
+//! that allows for that. An object that should exist, because the manifest, a root or the segment before it says so, is
+//! missing only if a request for its name says so too.
+//!
+//! - This file finds roots, pages and single segments.
+//! - [`survey`] keeps the roots of all timelines, and the pages that they need. Retention plans from that.
+//! - [`spans`] finds out how far the log after each base backup reaches, and [`tail`] where a timeline ends.
+//! - [`soundness`] knows which objects of pages can be read.
+//! - [`coverage`] works out from these facts what can be restored.
+
+pub(crate) mod coverage;
+pub(crate) mod survey;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures::TryStreamExt;
+use futures::future::ready;
+use tokio::time::sleep;
+
+use super::pages::{Object, ObjectId};
+use super::timelines::{self, Indexed, Timeline};
+use crate::fetch::Error;
+use rqlite_base::world::UnixTime;
+use rqlite_objects::{self as objects, Bucket, ListedObject};
+
+/// How long a leader waits for a listing to show a timeline that seems to be gone.
+const LISTING_LAG: Duration = Duration::from_secs(5);
+
+/// What the object store says about one object.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Presence {
+    Present(ListedObject),
+    /// It can be read only after somebody has restored it from cold storage, which a listing doesn't show.
+    Cold(ListedObject),
+    Missing,
+    /// The account may not ask, so the object may exist.
+    Forbidden(objects::Error),
+}
+
+impl Presence {
+    pub(crate) fn listed(object: ListedObject) -> Self {
+        if object.is_cold { Self::Cold(object) } else { Self::Present(object) }
+    }
+
+    /// Stands for an object that exists, but that no listing has shown yet.
+    pub(crate) fn unlisted(name: &str, size: u64) -> Self {
+        Self::Present(ListedObject { name: name.into(), size, ..ListedObject::default() })
+    }
+
+    pub(crate) fn object(&self) -> Option<&ListedObject> {
+        match self {
+            Self::Present(object) | Self::Cold(object) => Some(object),
+            Self::Missing | Self::Forbidden(_) => None,
+        }
+    }
+
+    /// Returns when the object was written, by the object store's clock. Only a listing tells that.
+    pub(crate) fn written(&self) -> Option<UnixTime> {
+        self.object().map(|object| object.written).filter(|written| !written.is_epoch())
+    }
+
+    /// Fails unless it is known whether the object exists.
+    fn known(self) -> Result<Self, Error> {
+        if let Self::Forbidden(error) = self { Err(error.into()) } else { Ok(self) }
+    }
+}
+
+/// Asks for objects by their names.
+async fn look_up(bucket: &dyn Bucket, names: &[String]) -> Result<Vec<Presence>, Error> {
+    let found = match bucket.head_all(names).await {
+        Err(error @ objects::Error::Forbidden(_)) => return Ok(vec![Presence::Forbidden(error); names.len()]),
+        found => found?,
+    };
+    Ok(names
+        .iter()
+        .zip(found)
+        .map(|(name, found)| found.map_or(Presence::Missing, |found| Presence::unlisted(name, found.size)))
+        .collect())
+}
+
+/// Returns the timeline of which the manifest has `recorded` these base backups.
+pub(crate) async fn timeline(bucket: &dyn Bucket, recorded: &Timeline) -> Result<Timeline, Error> {
+    complete(bucket, Timeline::open(bucket, &recorded.directory).await?, recorded).await
+}
+
+/// Like [`timeline`], for a leader that gives its timeline up if that has no base backup. This leaves a gap for good, and
+/// without conditional writes, the manifest may lack a new timeline too. So the listing gets time to catch up.
+pub(crate) async fn timeline_to_continue(bucket: &dyn Bucket, recorded: &Timeline) -> Result<Timeline, Error> {
+    let found = timeline(bucket, recorded).await?;
+    if !found.bases.is_empty() {
+        return Ok(found);
+    }
+    sleep(LISTING_LAG).await;
+    timeline(bucket, recorded).await
+}
+
+/// Like [`timeline`], for the search for gaps. It leaves out the base backups that aren't listed yet, because the segments
+/// before them may not be listed either.
+pub(crate) async fn timeline_to_check(bucket: &dyn Bucket, recorded: Timeline) -> Result<Timeline, Error> {
+    timeline(bucket, &Timeline { bases: Vec::new(), ..recorded }).await
+}
+
+/// Adds the base backups that the manifest has `recorded` to those that are `listed`. A kept base backup is added even if
+/// it is missing, so that its loss is reported. Unlike the others, its state can't be reached by replaying the log from an
+/// older base backup.
+pub(crate) async fn complete(
+    bucket: &dyn Bucket,
+    mut listed: Timeline,
+    recorded: &Timeline,
+) -> Result<Timeline, Error> {
+    listed.known_segment = recorded.known_segment;
+    let indexes: BTreeSet<u64> = listed.bases.iter().chain(&listed.kept).map(|root| root.index).collect();
+    let is_unlisted = |root: &&Indexed| !indexes.contains(&root.index);
+    let names: Vec<String> = recorded.bases.iter().filter(is_unlisted).map(|root| root.object.name.clone()).collect();
+    for presence in look_up(bucket, &names).await? {
+        if let Some(object) = presence.known()?.object() {
+            listed.add(object.clone());
+        }
+    }
+    recorded.kept.iter().filter(is_unlisted).for_each(|root| listed.add(root.object.clone()));
+    Ok(listed)
+}
+
+/// Returns the segment in `directory` that begins at `first`, if it exists.
+pub(crate) async fn segment(bucket: &dyn Bucket, directory: &str, first: u64) -> Result<Option<Indexed>, Error> {
+    let name = timelines::segment_name(directory, first);
+    let found = bucket.head(&name).await.map_err(|error| Error::from(error).naming(&name))?;
+    Ok(found.map(|found| Indexed {
+        index: first,
+        object: ListedObject { name, size: found.size, ..ListedObject::default() },
+    }))
+}
+
+/// Returns the presence of each of the `needed` objects. Fails if the account may not find that out.
+pub(crate) async fn pages(bucket: &dyn Bucket, needed: Vec<&Object>) -> Result<BTreeMap<ObjectId, Presence>, Error> {
+    let mut found = BTreeMap::new();
+    let directories: BTreeSet<&str> = needed.iter().map(|object| &*object.directory).collect();
+    for directory in directories {
+        let ids: Vec<ObjectId> =
+            needed.iter().filter(|object| *object.directory == *directory).map(|object| object.id).collect();
+        let oldest = ids.iter().map(|id| id.index).min().unwrap_or(0);
+        found.extend(
+            list_objects(bucket, directory, oldest)
+                .await?
+                .into_iter()
+                .map(|(id, object)| (id, Presence::listed(object))),
+        );
+        let unlisted: Vec<ObjectId> = ids.into_iter().filter(|id| !found.contains_key(id)).collect();
+        let names: Vec<String> = unlisted.iter().map(|id| id.name(directory)).collect();
+        for (id, presence) in unlisted.into_iter().zip(look_up(bucket, &names).await?) {
+            found.insert(id, presence.known()?);
+        }
+    }
+    Ok(found)
+}
+
+/// Lists the objects of pages in the timeline in `directory` that base backups from `index` on have added.
+pub(crate) async fn list_objects(
+    bucket: &dyn Bucket,
+    directory: &str,
+    index: u64,
+) -> Result<BTreeMap<ObjectId, ListedObject>, Error> {
+    let pages = format!("{directory}pages/");
+    let listing = bucket.list_under(&pages, &format!("{pages}{index:020}"));
+    let identify = |listed: ListedObject| {
+        let id = ObjectId::parse(&listed.name).filter(|(found, _)| *found == directory).map(|(_, id)| id);
+        ready(Ok(id.map(|id| (id, listed))))
+    };
+    Ok(listing.try_filter_map(identify).try_collect().await?)
+}
+
+impl Object {
+    /// Fails if the result of [`pages`] shows that the object can't be read. A larger size than expected is accepted,
+    /// because encryption makes the object longer.
+    pub(crate) fn check_listed(&self, found: &BTreeMap<ObjectId, Presence>) -> Result<(), Error> {
+        match &found[&self.id] {
+            Presence::Missing => Err(self.missing()),
+            Presence::Forbidden(error) => Err(error.clone().into()),
+            Presence::Cold(ListedObject { name, .. }) => {
+                Err(objects::Error::Cold(format!("{name}, with pages of a base backup, is in cold storage").into())
+                    .into())
+            }
+            Presence::Present(object) if object.size < self.size.into() => {
+                Err(timelines::damaged(&object.name, &"it is too short"))
+            }
+            Presence::Present(_) => Ok(()),
+        }
+    }
+
+    pub(crate) fn missing(&self) -> Error {
+        Error::Damaged(format!("{}, with pages of a base backup, is missing", self.name()))
+    }
+}
