@@ -19,47 +19,28 @@
 //! A leader continues a timeline only if the cluster's log has the timeline's last entry, byte for byte. Otherwise it
 //! begins a new timeline, so two clusters that run from copies of one disk never mix their entries.
 //!
-//! - [`timelines`] defines the names of the objects, and reads them.
-//! - [`archiver`] writes the objects, on the leader: [`position`] finds out where to continue, and [`segments`] and
-//!   [`base_backups`] upload.
-//! - [`ranges`] finds out where each timeline begins and ends, and [`spans`] where it has gaps. The leader ([`gaps`])
-//!   and `-history` ([`restorable`]) both look for gaps.
-//! - [`restore`] restores a recovery point without any node, and [`prove`] verifies that a replay has the same result
-//!   as the cluster had.
-//! - [`pages`] is the format of base backups, and [`soundness`] checks their objects for loss and corruption.
-//! - [`scan`] runs retention on the leader: [`expiry`], [`tiers`] and [`names`] decide which base backups stay,
-//!   [`needed`] decides which pages stay, and [`garbage`] removes the rest. [`prune`] removes old timelines when an
-//!   operator asks.
-//! - [`writes`] reads the archived entries, the newest first.
+//! - [`timelines`], [`pages`] and [`names`] define the objects.
+//! - [`writing`] uploads them, and [`restoring`] makes a database from them.
+//! - [`view`] finds out which of them exist. From that, [`checks`] report what is lost, and [`retention`] plans what to
+//!   remove.
 
-pub(crate) mod ancestry;
-pub mod archiver;
-mod base_backups;
-mod expiry;
-pub(crate) mod gaps;
-mod garbage;
+pub(crate) mod checks;
+mod garbage; //SHADOW
 pub mod names;
-mod needed;
+mod needed; //SHADOW
 pub mod pages;
-mod position;
-mod prefetch;
-pub mod prove;
-pub mod prune;
-pub mod ranges;
-pub(crate) mod recovery_point;
-pub mod restorable;
-pub mod restore;
+pub(crate) mod restoring;
 pub(crate) mod retention;
-pub(crate) mod scan;
-pub(crate) mod scrub;
-mod segments;
-mod shadow;
-mod soundness;
-mod spans;
-pub(crate) mod tiers;
+mod shadow; //SHADOW
 pub mod timelines;
 pub(crate) mod view;
-pub mod writes;
+pub(crate) mod writing;
+
+pub use checks::{prove, restorable};
+pub use restoring::restore;
+pub use retention::prune;
+pub use view::ranges;
+pub use writing::archiver;
 
 use std::time::Duration;
 
@@ -71,7 +52,7 @@ pub struct Settings {
     /// Retention period of recovery points. `None`: nothing is ever removed.
     pub keep: Option<Duration>,
     /// Which base backups are kept although they are older than `keep`.
-    pub(crate) tiers: tiers::Tiers,
+    pub(crate) tiers: retention::tiers::Tiers,
     /// Time between two base backups, while the database changes.
     pub(crate) base_every: Duration,
     /// A new base backup doesn't share objects that are older than this, but uploads their pages again.

@@ -7,9 +7,10 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::archive::{self, tiers::Tiers};
-use super::error::Cause;
-use super::target::Target;
+use crate::archive;
+use crate::archive::retention::tiers::Tiers;
+use crate::recovery::restore_error::Cause;
+use crate::recovery::target::Target;
 use rqlite_base::go;
 use rqlite_base::go::json::{decode, decode_ignoring, duration, parse};
 use rqlite_base::reload;

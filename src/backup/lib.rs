@@ -1,52 +1,31 @@
 //! Automatic backups to an object store, point-in-time recovery (PITR), and clusters that start from a backup.
 //!
-//! ```text
-//! config ─► backups ─► upload ──► objects        at each interval, on the leader
-//!        ├► archive ────────────► objects        every few seconds, on the leader
-//!        └► restore ─► recovery ► objects        once, on the leader of an empty cluster
-//! ```
-//!
-//! One [`publisher`] uploads the full backups, and a second one writes the log archive. [`publish`] writes an object
-//! conditionally. The labels (object metadata) of a backup say which state of which cluster it holds ([`identity`]).
-//! With them, the leader avoids uploading an unchanged database again, and overwriting the backups of another cluster.
-//! [`prefix`] chooses the name under which a cluster's backups are stored. The [`manifest`] records which backups
-//! exist, and [`lineage`] decides whose a recovery takes.
+//! | directory | what it does |
+//! |---|---|
+//! | [`full`], [`archive`] | make, check and remove the full backups, and the log archive |
+//! | [`leader`] | runs both while this node leads |
+//! | [`manifest`], [`lineage`] | record which backups exist, and decide whose a recovery takes |
+//! | [`recovery`] | makes a database from the object store, and starts a cluster with it |
+//! | [`past`], [`operator`] | answer clients about the past, and operators about the backups |
+//! | [`access`] | reads and writes single objects |
 
+mod access;
 pub mod archive;
-mod backup_state;
-pub mod backups;
 pub mod config;
-mod document;
-mod download;
-mod duties;
-mod embedded;
-mod error;
-mod failure;
-mod fetch;
-mod identity;
+mod full;
+mod leader;
 mod lineage;
 pub mod manifest;
-pub mod named_points;
-mod on_demand;
-mod pace;
-pub mod probe;
-mod promotion;
+mod operator;
+mod past;
 pub mod recovery;
-mod requests;
-pub mod restore;
-mod scheduled;
-pub mod store_errors;
-mod target;
-pub mod time_travel;
 
-mod catalogue;
-mod examine;
-mod prefix;
-mod publish;
-mod publisher;
-mod retention;
-mod status;
-mod upload;
+// The groups only order the files. Other crates name a module without its group.
+pub use access::store_errors;
+pub use full::backups;
+pub use operator::{named_points, settings_test};
+pub use past::{time_travel, writes};
+pub use recovery::auto_restore;
 
 use std::path::Path;
 
@@ -55,8 +34,8 @@ use tokio::sync::watch;
 use rqlite_base::world::World;
 use rqlite_objects::{self as objects, Http};
 
-pub use error::{Cause, RestoreError};
 pub use lineage::candidates::Candidate;
+pub use recovery::restore_error::{Cause, RestoreError};
 
 /// The configuration files of `-auto-backup` and `-auto-restore`, read and checked before the node does anything else.
 pub struct Auto {

@@ -1,13 +1,13 @@
 //! Decides which state in an object store a recovery takes, by one rule:
 //!
-//! *A recovery takes the one line whose history contains every client's write in the store, leaving out lines that a
-//! person has set aside. If there is no such line, it refuses, and lists the candidates.*
+//! *A recovery takes the one source whose history contains every client's write in the store, leaving out sources that a
+//! person has set aside. If there is no such source, it refuses, and lists the candidates.*
 //!
-//! A *line* is a timeline of the log archive, or the full backups that one cluster makes under one name. The leaders
-//! describe their lines in the *record*, a small object without encryption.
+//! A *source* is a timeline of the log archive, or the full backups that one cluster makes under one name. The leaders
+//! describe their sources in the *record*, a small object without encryption.
 //!
 //! ```text
-//! object store ─► evidence ─► record, with the end of each line ─► rule ─► recovery, drill, health, retention
+//! object store ─► evidence ─► record, with the end of each source ─► rule ─► recovery, drill, health, retention
 //!       ▲                              │
 //!       └────────── recorder ◄───── changes
 //! ```

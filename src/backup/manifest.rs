@@ -4,7 +4,7 @@
 //! what retention may remove. Instead, the leaders record these facts in the manifest ([`keeper`]). They write it
 //! conditionally, and only after the objects that it names.
 //!
-//! The manifest has a line for each timeline, and for each cluster that makes only full backups. It is encrypted like the
+//! The manifest describes each timeline, and has one without a name for each cluster that makes only full backups. It is encrypted like the
 //! backups. `docs/reference/archive-format.md` describes its fields.
 
 pub(crate) mod keeper;
@@ -14,11 +14,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::access::document::{self, Document};
+use crate::access::identity;
+use crate::access::unpack::Error;
 use crate::archive::timelines::{self, Timeline};
 use crate::archive::view;
-use crate::document::{self, Document};
-use crate::fetch::Error;
-use crate::identity;
 use crate::lineage::record;
 use rqlite_objects::{Bucket, Labels};
 pub(crate) use standing::Standing;
@@ -28,25 +28,26 @@ pub(crate) use standing::Standing;
 pub(crate) struct Manifest {
     /// The location where the manifest was written. Only release 0.4.0 reads it.
     pub location: String,
-    /// The lines that are or have been current are in the order in which they became current.
-    pub lines: Vec<Line>,
+    /// The timelines that are or have been current are in the order in which they became current.
+    #[serde(rename = "lines")]
+    pub timelines: Vec<TimelineRecord>,
     /// The newest full backup of each cluster, by the cluster's id.
     pub backups: BTreeMap<String, BackupRecord>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Line {
+pub(crate) struct TimelineRecord {
     pub cluster: String,
     /// Empty if the cluster makes only full backups.
     pub timeline: String,
     pub standing: Standing,
-    /// The state that the line began with, as an [`identity::Origin`] formatted as a string. Empty if it began without
+    /// The state that the timeline began with, as an [`identity::Origin`] formatted as a string. Empty if it began without
     /// data.
     pub origin: String,
-    /// When the line was replaced, or was last known to be in use beside the current one, in milliseconds since 1970.
+    /// When the timeline was replaced, or was last known to be in use beside the current one, in milliseconds since 1970.
     pub ended_ms: u64,
-    /// Whether the manifest has recorded the line from its beginning, so that retention may remove it. Otherwise only
+    /// Whether the manifest has recorded the timeline from its beginning, so that retention may remove it. Otherwise only
     /// `-prune` removes it.
     pub is_managed: bool,
     /// A process that has written to the timeline. Empty if only earlier releases have written to it, which
@@ -56,7 +57,7 @@ pub(crate) struct Line {
     pub reached: u64,
     /// The first entry of the segment with which a replay from the newest base backup begins, or 0.
     pub segment: u64,
-    /// The roots of the line's base backups, relative to its directory: in `base/`, `kept/` or `retired/`.
+    /// The roots of the timeline's base backups, relative to its directory: in `base/`, `kept/` or `retired/`.
     pub roots: BTreeSet<String>,
     /// The indexes of the base backups in `kept/` that have or had a name. They are removed when their names are
     /// removed, even if the settings have no tiers, which otherwise leaves `kept/` alone.
@@ -95,17 +96,18 @@ impl Document for Manifest {
     /// Retention builds the names of the objects that it removes from these ids, so they must not point outside of the
     /// archive.
     fn is_sound(&self) -> bool {
-        let is_sound = |line: &Line| {
-            timelines::is_id(&line.cluster) && (line.timeline.is_empty() || timelines::is_id(&line.timeline))
+        let is_sound = |recorded: &TimelineRecord| {
+            timelines::is_id(&recorded.cluster)
+                && (recorded.timeline.is_empty() || timelines::is_id(&recorded.timeline))
         };
-        self.lines.iter().all(is_sound) && self.backups.keys().all(|id| timelines::is_id(id))
+        self.timelines.iter().all(is_sound) && self.backups.keys().all(|id| timelines::is_id(id))
     }
 }
 
 /// A timeline, and what the manifest says about it.
 pub struct Described {
     pub timeline: Timeline,
-    /// Lines of text for operators.
+    /// Sentences for operators.
     pub notes: Vec<String>,
 }
 
@@ -122,17 +124,19 @@ pub async fn all_timelines(bucket: &dyn Bucket, name: &str) -> Result<Vec<Descri
         Err(error) if error.affects_one_object() => None,
         stored => stored?,
     };
-    for line in stored.iter().flat_map(|stored| &stored.content.lines).filter(|line| !line.roots.is_empty()) {
-        let recorded = line.recorded(&archive);
-        let listed = all.iter().position(|other| other.timeline.directory == recorded.directory);
+    for recorded in
+        stored.iter().flat_map(|stored| &stored.content.timelines).filter(|recorded| !recorded.roots.is_empty())
+    {
+        let named = recorded.objects(&archive);
+        let listed = all.iter().position(|other| other.timeline.directory == named.directory);
         let is_listed = listed.is_some();
         let timeline = match listed {
             Some(at) => all.remove(at).timeline,
-            None => Timeline::new(&recorded.directory),
+            None => Timeline::new(&named.directory),
         };
-        let timeline = view::complete(bucket, timeline, &recorded).await?;
+        let timeline = view::complete(bucket, timeline, &named).await?;
         if is_listed || !timeline.bases.is_empty() {
-            all.push(Described { timeline, notes: line.notes() });
+            all.push(Described { timeline, notes: recorded.notes() });
         }
     }
     all.sort_by(|one, other| one.timeline.directory.cmp(&other.timeline.directory));
@@ -140,25 +144,29 @@ pub async fn all_timelines(bucket: &dyn Bucket, name: &str) -> Result<Vec<Descri
 }
 
 impl Manifest {
-    pub(crate) fn current(&self) -> Option<&Line> {
-        self.lines.iter().find(|line| line.standing == Standing::Current)
+    pub(crate) fn current(&self) -> Option<&TimelineRecord> {
+        self.timelines.iter().find(|recorded| recorded.standing == Standing::Current)
     }
 
-    /// Returns the position of the line that `cluster` has written last.
+    /// Returns the position of the timeline that `cluster` has written last.
     pub(crate) fn last_of(&self, cluster: &str) -> Option<usize> {
-        let own = self.lines.iter().enumerate().filter(|(_, line)| line.cluster == cluster);
-        own.max_by_key(|(at, line)| (line.standing == Standing::Current, line.standing == Standing::Claiming, *at))
-            .map(|(at, _)| at)
+        let own = self.timelines.iter().enumerate().filter(|(_, recorded)| recorded.cluster == cluster);
+        own.max_by_key(|(at, recorded)| {
+            (recorded.standing == Standing::Current, recorded.standing == Standing::Claiming, *at)
+        })
+        .map(|(at, _)| at)
     }
 
     pub(crate) fn position(&self, cluster: &str, timeline: &str) -> Option<usize> {
-        self.lines.iter().position(|line| line.cluster == cluster && line.timeline == timeline)
+        self.timelines.iter().position(|recorded| recorded.cluster == cluster && recorded.timeline == timeline)
     }
 
-    /// Returns the line with the objects of a line of the record.
-    pub(crate) fn line_for(&self, line: &record::Line) -> Option<&Line> {
-        let at = line.timeline().map_or(self.last_of(&line.cluster), |timeline| self.position(&line.cluster, timeline));
-        Some(&self.lines[at?])
+    /// Returns the timeline with the objects of a source of the record.
+    pub(crate) fn timeline_for(&self, source: &record::Source) -> Option<&TimelineRecord> {
+        let at = source
+            .timeline()
+            .map_or(self.last_of(&source.cluster), |timeline| self.position(&source.cluster, timeline));
+        Some(&self.timelines[at?])
     }
 
     /// Records the newest full backup of `cluster`. If it has replaced the backup of another cluster, that backup was
@@ -176,25 +184,25 @@ impl Manifest {
     }
 }
 
-impl Line {
-    /// Returns a line that knows nothing about the objects of a line of the record.
-    pub(crate) fn of(line: &record::Line) -> Self {
-        let timeline = line.timeline().map(ToString::to_string).unwrap_or_default();
-        Self { cluster: line.cluster.to_string(), timeline, ..Self::default() }
+impl TimelineRecord {
+    /// Returns a timeline that knows nothing about the objects of a source of the record.
+    pub(crate) fn of(source: &record::Source) -> Self {
+        let timeline = source.timeline().map(ToString::to_string).unwrap_or_default();
+        Self { cluster: source.cluster.to_string(), timeline, ..Self::default() }
     }
 
-    /// Returns the line's directory in the `archive`.
+    /// Returns the timeline's directory in the `archive`.
     pub(crate) fn directory(&self, archive: &str) -> String {
         format!("{archive}{}", self.path())
     }
 
-    /// Returns the line's directory, relative to the archive.
+    /// Returns the timeline's directory, relative to the archive.
     pub(crate) fn path(&self) -> String {
         format!("{}/{}/", self.cluster, self.timeline)
     }
 
     /// Returns the timeline with the base backups that are recorded. They may have been moved or removed since.
-    pub(crate) fn recorded(&self, archive: &str) -> Timeline {
+    pub(crate) fn objects(&self, archive: &str) -> Timeline {
         let mut timeline = Timeline::new(&self.directory(archive));
         self.roots.iter().for_each(|root| timeline.add_name(root));
         timeline.known_segment = Some(self.segment).filter(|first| *first > 0);

@@ -2,16 +2,18 @@
 //! they can't disagree.
 //!
 //! ```text
-//! evidence ─► the line with all writes ─► its full backup, or the end of its timeline
+//! evidence ─► the source with all writes ─► its full backup, or the end of its timeline
 //! ```
 //!
 //! A recovery never falls back to an older state by itself, because a cluster that has accepted writes on top of an
 //! older state can't get the newer state back. Instead, the recovery fails, names the object that it needs, and lists
 //! the [`alternatives`].
 
+pub mod auto_restore;
 pub(crate) mod full_backup;
 pub(crate) mod newest;
-pub(crate) mod tail;
+pub(crate) mod restore_error;
+pub(crate) mod target;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,24 +24,24 @@ use futures::TryFutureExt;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 
-use super::archive::names::{self, Names};
-use super::archive::restorable::Restorable;
-use super::archive::restore::{Access, OnProgress, RecoveryPoint, Replaying, Restored};
-use super::archive::timelines;
-use super::config::Restore;
-use super::document::Document;
-use super::error::RestoreError;
-use super::fetch::{self, fetch_expecting};
-use super::identity::{self, Origin};
-use super::lineage::evidence::Evidence;
-use super::lineage::record::{Record, Status};
-use super::lineage::rule::Verdict;
-use super::manifest::Manifest;
-use super::prefix::heartbeat_name;
-use super::store_errors;
-pub use super::target::{RecoverySource, Target};
+use crate::access::document::Document;
+use crate::access::identity::{self, Origin};
+use crate::access::store_errors;
+use crate::access::unpack::{self, unpack_expecting};
+use crate::archive::checks::restorable::Restorable;
+use crate::archive::names::{self, Names};
+use crate::archive::restoring::restore::{Access, OnProgress, RecoveryPoint, Replaying, Restored};
+use crate::archive::timelines;
+use crate::archive::view::tail::TimelineEnd;
+use crate::config::Restore;
+use crate::leader::prefix::heartbeat_name;
+use crate::lineage::evidence::Evidence;
+use crate::lineage::record::{Record, Status};
+use crate::lineage::rule::Verdict;
+use crate::manifest::Manifest;
 use full_backup::FullBackup;
 use newest::Newest;
+use restore_error::RestoreError;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::typed_time::ABSOLUTE_EXAMPLE;
 use rqlite_base::world::disk::remove_all;
@@ -47,7 +49,7 @@ use rqlite_base::world::{UnixTime, World};
 use rqlite_db::past::DatabaseFile;
 use rqlite_objects::{self as objects, Bucket, Http, Location};
 use rqlite_store::points::{DatedEntry, TimelineEntry};
-use tail::TimelineEnd;
+pub use target::{RecoverySource, Target};
 
 /// A database that was recovered.
 #[derive(Clone, Debug)]
@@ -234,8 +236,8 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
 /// Returns what is left of the timeline that has had the newest writes.
 async fn current_end(bucket: &dyn Bucket, settings: &Restore) -> Option<TimelineEnd> {
     let evidence = Evidence::gather(bucket, settings).await.ok()?;
-    let Verdict::Incomplete(line) = evidence.verdict(settings) else { return None };
-    evidence.record.lines_of(&line.cluster).rev().find_map(|line| evidence.tail_of(line)).cloned()
+    let Verdict::Incomplete(source) = evidence.verdict(settings) else { return None };
+    evidence.record.sources_of(&source.cluster).rev().find_map(|source| evidence.tail_of(source)).cloned()
 }
 
 /// Returns, for the name of each timeline, whose it is and what a recovery does with it.
@@ -243,23 +245,24 @@ pub async fn standings(bucket: &dyn Bucket, settings: &Restore) -> Result<BTreeM
     let evidence = Evidence::gather(bucket, settings).await?;
     let verdict = evidence.verdict(&Restore { cluster: String::new(), ..settings.clone() });
     let mut standings = BTreeMap::new();
-    for line in &evidence.record.lines {
-        let Some(timeline) = line.timeline() else { continue };
-        let is_last = evidence.record.open().rfind(|other| other.cluster == line.cluster && other.timeline().is_some())
-            == Some(line);
+    for source in &evidence.record.sources {
+        let Some(timeline) = source.timeline() else { continue };
+        let is_last =
+            evidence.record.open().rfind(|other| other.cluster == source.cluster && other.timeline().is_some())
+                == Some(source);
         let standing = match &verdict {
-            _ if line.status == Status::SetAside => "set aside, so a recovery takes it only with \"at\"",
+            _ if source.status == Status::SetAside => "set aside, so a recovery takes it only with \"at\"",
             Verdict::Take(taken) | Verdict::Incomplete(taken)
-                if *taken == line || taken.timeline().is_none() && taken.cluster == line.cluster && is_last =>
+                if *taken == source || taken.timeline().is_none() && taken.cluster == source.cluster && is_last =>
             {
                 "the current timeline, which a recovery takes"
             }
-            Verdict::Ask(lines) if lines.contains(&line) => {
+            Verdict::Ask(sources) if sources.contains(&source) => {
                 "it has writes that another cluster lacks, so a recovery asks"
             }
             _ => "an earlier timeline",
         };
-        standings.insert(timeline.to_string(), format!("cluster {}: {standing}", line.cluster));
+        standings.insert(timeline.to_string(), format!("cluster {}: {standing}", source.cluster));
     }
     Ok(standings)
 }
@@ -299,11 +302,11 @@ async fn from_backup(
     let expected =
         if settings.copy { None } else { backup.and_then(|backup| identity::digest(backup.labels.as_ref()?)) };
     let fetched =
-        fetch_expecting(recovery.world, &**recovery.bucket, name, expected, Some(&path), recovery.received).await;
+        unpack_expecting(recovery.world, &**recovery.bucket, name, expected, Some(&path), recovery.received).await;
     let labels = fetched.map_err(|error| match (backup, location.unencrypted(), error) {
         (Some(_), _, error) => error.into(),
         // For a directory, the underlying error would only repeat this message.
-        (None, Location::Folder { .. }, fetch::Error::Store(objects::Error::Missing(_))) => {
+        (None, Location::Folder { .. }, unpack::Error::Store(objects::Error::Missing(_))) => {
             RestoreError::NotFound(no_backup)
         }
         (None, _, error) => RestoreError::context(no_backup, error),

@@ -22,7 +22,7 @@ use inputs::Inputs;
 pub use inputs::{check_inputs, check_ports};
 
 use crate::auth::{Auth, Credentials};
-use crate::backup::restore::{self, Restore};
+use crate::backup::auto_restore::{self, Restore};
 use crate::backup::{self, Auto};
 use crate::cdc::{Cdc, Delivery};
 use crate::cluster;
@@ -142,7 +142,7 @@ pub fn run(
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
         let auto = inputs::read_auto(&world, &config)?;
-        run_with(world, config, auto, restore::Error::to_string, stop, announce).await
+        run_with(world, config, auto, auto_restore::Error::to_string, stop, announce).await
     })
 }
 
@@ -152,7 +152,7 @@ async fn run_with(
     world: World,
     config: Config,
     auto: Option<Auto>,
-    describe_failure: fn(&restore::Error) -> String,
+    describe_failure: fn(&auto_restore::Error) -> String,
     stop: watch::Receiver<bool>,
     announce: Box<dyn FnOnce(&str) + Send>,
 ) -> Result<(), Error> {

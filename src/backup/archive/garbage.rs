@@ -27,16 +27,16 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use tokio::time::Instant;
 
-use super::expiry::{Age, End, first_kept, has_ended_before};
 use super::names::NamedBases;
 use super::needed::{Needed, Staying};
 use super::pages::{Inventory, ObjectId};
-use super::recovery_point::CLOCK_SKEW_MAX;
-use super::tiers::{Dated, Tiers};
+use super::restoring::recovery_point::CLOCK_SKEW_MAX;
+use super::retention::expiry::{Age, End, first_kept, has_ended_before};
+use super::retention::tiers::{Dated, Tiers};
 use super::timelines::{self, Indexed, Timeline, list_kind};
 use super::view::list_objects;
-use crate::fetch::Error;
-use crate::manifest::{Line, Manifest, Standing};
+use crate::access::unpack::Error;
+use crate::manifest::{Manifest, Standing, TimelineRecord};
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{self as objects, Bucket, Condition, Labels, ListedObject, put, remove_unless_locked, split};
 
@@ -59,9 +59,9 @@ pub(crate) struct Scope<'a> {
     /// The directory of the archive.
     pub archive: &'a str,
     pub manifest: &'a Manifest,
-    /// The position of this cluster's line in the manifest.
+    /// The position of this cluster's timeline in the manifest.
     pub own: usize,
-    /// Whether this cluster is responsible for the other lines too.
+    /// Whether this cluster is responsible for the other timelines too.
     pub tends_others: bool,
     /// The base backups that have a name. They come from a listing, which is safe: only the newest base backup gets a
     /// name, so the name is listed long before that base backup expires.
@@ -95,7 +95,7 @@ struct Refusals {
     passes: u32,
 }
 
-/// Since when this process has known each root, and the end of each line, by its monotonic clock. A key that a pass
+/// Since when this process has known each root, and the end of each timeline, by its monotonic clock. A key that a pass
 /// hasn't asked for is forgotten.
 #[derive(Default)]
 pub(crate) struct Watch {
@@ -117,7 +117,7 @@ enum Watched {
 
 /// The state of a pass between its two halves.
 pub(crate) struct Pass {
-    lines: Vec<Surveyed>,
+    timelines: Vec<Surveyed>,
     /// The object store's current time, estimated by the modification time of the newest base backup.
     store_now: UnixTime,
     /// Whether room is needed so urgently that nothing waits for its grace period.
@@ -126,10 +126,10 @@ pub(crate) struct Pass {
     pub failure: Option<Error>,
 }
 
-/// A line of the manifest with the roots that were found for it. Either the pass collects its garbage, or it may share
-/// pages with a line whose garbage is collected.
+/// A timeline of the manifest with the roots that were found for it. Either the pass collects its garbage, or it may share
+/// pages with a timeline whose garbage is collected.
 struct Surveyed {
-    line: Line,
+    recorded: TimelineRecord,
     /// The roots that exist, and stay in this pass.
     timeline: Timeline,
     /// Roots that the manifest names, but that the object store doesn't seem to have. Their pages are kept for a grace
@@ -139,7 +139,7 @@ struct Surveyed {
     moved: Vec<Indexed>,
     /// Roots that are removed in this pass, with the pages that only they need.
     due: Vec<Indexed>,
-    /// The new value of [`Line::named`].
+    /// The new value of [`TimelineRecord::named`].
     named: BTreeSet<u64>,
     is_tended: bool,
     /// Whether all its recovery points are older than `keep`.
@@ -148,7 +148,7 @@ struct Surveyed {
     first_kept: u64,
 }
 
-/// Identifies a line of the manifest that has no objects left.
+/// Identifies a timeline of the manifest that has no objects left.
 pub(crate) struct GoneLine {
     pub cluster: String,
     pub timeline: String,
@@ -157,8 +157,8 @@ pub(crate) struct GoneLine {
 /// What a pass has removed completely, so that the manifest can forget it.
 #[derive(Default)]
 pub(crate) struct Gone {
-    pub lines: Vec<GoneLine>,
-    /// The clusters whose lines have all ended more than `keep` ago.
+    pub timelines: Vec<GoneLine>,
+    /// The clusters whose timelines have all ended more than `keep` ago.
     pub ended_clusters: Vec<String>,
 }
 
@@ -186,13 +186,13 @@ impl Scope<'_> {
 impl Pass {
     /// Updates the `manifest` so that it names exactly the roots that stay after this pass.
     pub(crate) fn record(&self, manifest: &mut Manifest) {
-        for surveyed in self.lines.iter().filter(|surveyed| surveyed.is_tended) {
-            let Some(at) = manifest.position(&surveyed.line.cluster, &surveyed.line.timeline) else { continue };
-            manifest.lines[at].named.clone_from(&surveyed.named);
-            let roots = &mut manifest.lines[at].roots;
+        for surveyed in self.timelines.iter().filter(|surveyed| surveyed.is_tended) {
+            let Some(at) = manifest.position(&surveyed.recorded.cluster, &surveyed.recorded.timeline) else { continue };
+            manifest.timelines[at].named.clone_from(&surveyed.named);
+            let roots = &mut manifest.timelines[at].roots;
             let directory = &surveyed.timeline.directory;
             // Roots that were recorded since the survey stay.
-            roots.retain(|root| !surveyed.line.roots.contains(root));
+            roots.retain(|root| !surveyed.recorded.roots.contains(root));
             roots.extend(surveyed.missing.iter().map(|root| root.object.name[directory.len()..].to_string()));
         }
     }
@@ -202,21 +202,21 @@ impl Collector {
     /// The first half of a pass: copies the base backups that have expired to `kept/` or `retired/`. `is_full` says
     /// that the object store has just refused an upload for lack of room.
     pub(crate) async fn retire(&mut self, scope: &Scope<'_>, is_full: bool) -> Result<Pass, Error> {
-        let mut lines = self.survey(scope).await?;
-        let own = lines.iter().find(|surveyed| surveyed.is_tended && surveyed.is_own(scope));
+        let mut timelines = self.survey(scope).await?;
+        let own = timelines.iter().find(|surveyed| surveyed.is_tended && surveyed.is_own(scope));
         let newest = own.and_then(|own| own.timeline.bases.iter().rev().find(|base| !base.object.written.is_epoch()));
         let store_now = newest.map_or(UnixTime::EPOCH, |base| base.object.written);
         // Nothing expires until the listing shows a base backup of this cluster's own timeline, which replaces the old
         // ones.
         if newest.is_none() {
-            lines.iter_mut().for_each(|surveyed| surveyed.is_tended = false);
+            timelines.iter_mut().for_each(|surveyed| surveyed.is_tended = false);
         }
-        self.find_expired(scope, &mut lines);
-        let lineage = lines.iter().filter(|surveyed| surveyed.is_in_lineage(scope));
+        self.find_expired(scope, &mut timelines);
+        let lineage = timelines.iter().filter(|surveyed| surveyed.is_in_lineage(scope));
         let roots = lineage.flat_map(|surveyed| surveyed.timeline.kept.iter().chain(&surveyed.timeline.bases));
         let chosen = chosen(scope.tiers, scope.now, roots);
-        let mut pass = Pass { lines: Vec::new(), store_now, is_urgent: is_full, failure: None };
-        for mut surveyed in lines {
+        let mut pass = Pass { timelines: Vec::new(), store_now, is_urgent: is_full, failure: None };
+        for mut surveyed in timelines {
             if surveyed.is_tended {
                 self.move_roots(scope, &mut surveyed, &chosen, &mut pass).await;
                 // A restore can find a moved root until this pass ends. An earlier copy under its new name, which an
@@ -230,7 +230,7 @@ impl Collector {
                 let due: Vec<Indexed> = surveyed.timeline.retired.extract_if(.., is_due).collect();
                 surveyed.due.extend(due);
             }
-            pass.lines.push(surveyed);
+            pass.timelines.push(surveyed);
         }
         Ok(pass)
     }
@@ -257,31 +257,34 @@ impl Collector {
         self.watch.elapsed(Watched::Root(root.name.clone())) >= scope.grace() || is_old_by_store || pass.is_urgent
     }
 
-    /// Finds the roots of the lines whose garbage this cluster collects, and of the lines that share pages.
+    /// Finds the roots of the timelines whose garbage this cluster collects, and of the timelines that share pages.
     async fn survey(&mut self, scope: &Scope<'_>) -> Result<Vec<Surveyed>, Error> {
-        let all = &scope.manifest.lines;
+        let all = &scope.manifest.timelines;
         let mut listings = std::mem::take(&mut self.listings);
-        let mut lines = Vec::new();
+        let mut timelines = Vec::new();
         let removed = std::mem::take(&mut self.removed);
-        for (at, line) in all.iter().enumerate() {
-            let is_over = matches!(line.standing, Standing::Former | Standing::Beside);
-            let is_tended = at == scope.own || scope.tends_others && line.is_managed && is_over;
-            if !is_tended && line.shares.is_empty() && !all.iter().any(|other| other.shares.contains(&line.path())) {
+        for (at, recorded) in all.iter().enumerate() {
+            let is_over = matches!(recorded.standing, Standing::Former | Standing::Beside);
+            let is_tended = at == scope.own || scope.tends_others && recorded.is_managed && is_over;
+            if !is_tended
+                && recorded.shares.is_empty()
+                && !all.iter().any(|other| other.shares.contains(&recorded.path()))
+            {
                 continue;
             }
-            let directory = line.directory(scope.archive);
-            let listed = listings.remove(&directory).filter(|(roots, _)| *roots == line.roots && at != scope.own);
+            let directory = recorded.directory(scope.archive);
+            let listed = listings.remove(&directory).filter(|(roots, _)| *roots == recorded.roots && at != scope.own);
             let mut timeline = match listed {
                 Some((_, timeline)) => timeline,
-                None if line.timeline.is_empty() => Timeline::new(&directory),
+                None if recorded.timeline.is_empty() => Timeline::new(&directory),
                 None => {
                     let timeline = Timeline::open(&**scope.bucket, &directory).await?;
                     Timeline { retired: list_kind(&**scope.bucket, &directory, "retired").await?, ..timeline }
                 }
             };
-            self.listings.insert(directory, (line.roots.clone(), timeline.clone()));
+            self.listings.insert(directory, (recorded.roots.clone(), timeline.clone()));
             let mut missing = Vec::new();
-            for Indexed { index, object: root } in line.recorded(scope.archive).roots() {
+            for Indexed { index, object: root } in recorded.objects(scope.archive).roots() {
                 if timeline.roots().any(|listed| listed.object.name == root.name) {
                     continue;
                 }
@@ -295,8 +298,8 @@ impl Collector {
                 let is_moved = timeline.roots().any(|other| other.index == *index);
                 !is_moved && self.watch.elapsed(Watched::MissingRoot(root.name.clone())) < scope.grace()
             });
-            lines.push(Surveyed {
-                line: line.clone(),
+            timelines.push(Surveyed {
+                recorded: recorded.clone(),
                 timeline,
                 missing,
                 moved: Default::default(),
@@ -307,13 +310,13 @@ impl Collector {
                 first_kept: 0,
             });
         }
-        Ok(lines)
+        Ok(timelines)
     }
 
     /// Sets [`Surveyed::first_kept`] and [`Surveyed::has_ended`].
-    fn find_expired(&mut self, scope: &Scope<'_>, lines: &mut [Surveyed]) {
+    fn find_expired(&mut self, scope: &Scope<'_>, timelines: &mut [Surveyed]) {
         let mut ages = Vec::new();
-        for surveyed in lines.iter().filter(|surveyed| surveyed.is_in_lineage(scope)) {
+        for surveyed in timelines.iter().filter(|surveyed| surveyed.is_in_lineage(scope)) {
             for Indexed { object: base, .. } in &surveyed.timeline.bases {
                 let time = timelines::times(&base.name).map_or(base.written, |times| times.time);
                 ages.push(Age {
@@ -325,13 +328,13 @@ impl Collector {
         }
         let first = first_kept(&ages, scope.keep);
         let mut expired = first.unwrap_or(0);
-        for surveyed in lines.iter_mut().filter(|surveyed| surveyed.is_tended) {
-            let Surveyed { line, timeline, .. } = &*surveyed;
-            let is_own = *line == scope.manifest.lines[scope.own];
-            let margin = if line.standing == Standing::Former { Duration::ZERO } else { RIVAL_SILENCE };
-            let watched = self.watch.elapsed(Watched::End { path: line.path(), ended_ms: line.ended_ms });
+        for surveyed in timelines.iter_mut().filter(|surveyed| surveyed.is_tended) {
+            let Surveyed { recorded, timeline, .. } = &*surveyed;
+            let is_own = *recorded == scope.manifest.timelines[scope.own];
+            let margin = if recorded.standing == Standing::Former { Duration::ZERO } else { RIVAL_SILENCE };
+            let watched = self.watch.elapsed(Watched::End { path: recorded.path(), ended_ms: recorded.ended_ms });
             let end = End {
-                time: UnixTime::from_millis(line.ended_ms) + margin,
+                time: UnixTime::from_millis(recorded.ended_ms) + margin,
                 written: timeline.bases.last().map_or(UnixTime::EPOCH, |base| base.object.written),
                 has_kept_bases: surveyed.is_in_lineage(scope) && expired < timeline.bases.len(),
             };
@@ -339,8 +342,8 @@ impl Collector {
                 && (watched >= scope.keep + margin || first.is_some_and(|first| has_ended_before(end, ages[first])));
             let mut count = 0;
             if surveyed.is_in_lineage(scope) {
-                // A predecessor may have gone on writing after the next line had begun. Its last two base backups stay
-                // until the whole line has expired, because restoring those writes needs them.
+                // A predecessor may have gone on writing after the next timeline had begun. Its last two base backups stay
+                // until the whole timeline has expired, because restoring those writes needs them.
                 count = expired.min(timeline.bases.len().saturating_sub(if is_own { 1 } else { 2 }));
                 expired = expired.saturating_sub(timeline.bases.len());
             }
@@ -350,16 +353,16 @@ impl Collector {
         }
     }
 
-    /// Copies the roots of a line that have to leave `base/` or `kept/`. If the settings have no tiers at all, the
+    /// Copies the roots of a timeline that have to leave `base/` or `kept/`. If the settings have no tiers at all, the
     /// roots that a tier has kept earlier stay, because this node may have an outdated settings file.
     async fn move_roots(&self, scope: &Scope<'_>, surveyed: &mut Surveyed, chosen: &BTreeSet<String>, pass: &mut Pass) {
         let has_tiers = !scope.tiers.is_empty() && surveyed.is_in_lineage(scope);
-        let Surveyed { line, timeline, first_kept, moved, due, named, .. } = surveyed;
+        let Surveyed { recorded, timeline, first_kept, moved, due, named, .. } = surveyed;
         let directory = timeline.directory.clone();
         let has_name = |index: u64| scope.names.has(&directory, index);
         let is_chosen = |index: u64, root: &ListedObject| has_name(index) || chosen.contains(&identity_of(&root.name));
         let mut leaving: Vec<Indexed> = timeline.bases.extract_if(.., |base| base.index < *first_kept).collect();
-        let may_leave = |index: &u64| has_tiers || line.named.contains(index);
+        let may_leave = |index: &u64| has_tiers || recorded.named.contains(index);
         leaving.extend(
             timeline
                 .kept
@@ -400,13 +403,13 @@ impl Collector {
         // The removal of a root from `kept/` may fail because it is locked. Its index therefore stays in `named` for as
         // long as any copy of the root exists.
         let indexes = timeline.roots().chain(&*due).map(|root| root.index);
-        *named = indexes.filter(|index| has_name(*index) || line.named.contains(index)).collect();
+        *named = indexes.filter(|index| has_name(*index) || recorded.named.contains(index)).collect();
     }
 
     /// Removes what the first half of the `pass` has found to be due.
     pub(crate) async fn remove(&mut self, scope: &Scope<'_>, pass: &Pass) -> Result<Gone, Error> {
         let bucket = &**scope.bucket;
-        let tended = || pass.lines.iter().filter(|surveyed| surveyed.is_tended);
+        let tended = || pass.timelines.iter().filter(|surveyed| surveyed.is_tended);
         // Roots that restores can still find are removed first, so that no such root is ever left without its objects.
         let mut released = Vec::new();
         let mut locked: Vec<Indexed> = Vec::new();
@@ -436,41 +439,45 @@ impl Collector {
                 .cloned()
                 .collect()
         };
-        let staying = pass.lines.iter().map(|Surveyed { timeline, missing, line, .. }| Staying {
+        let staying = pass.timelines.iter().map(|Surveyed { timeline, missing, recorded, .. }| Staying {
             directory: &timeline.directory,
             roots: timeline.roots().chain(missing).cloned().chain(locked_in(timeline)).collect(),
-            shares: &line.shares,
+            shares: &recorded.shares,
         });
         self.needed.update(scope.bucket, &staying.collect::<Vec<_>>()).await?;
         let mut unfinished = BTreeSet::new();
         for (surveyed, released) in tended().zip(released) {
             let locked = locked_in(&surveyed.timeline);
-            unfinished.extend(locked.first().map(|_| &surveyed.line.timeline));
+            unfinished.extend(locked.first().map(|_| &surveyed.recorded.timeline));
             let with_log = locked.iter().filter(|root| split(&root.object.name).0.ends_with("/base/"));
             let first_offered = with_log.map(|listed| listed.index).fold(surveyed.first_kept, u64::min);
             self.expire_log(scope, surveyed, first_offered, pass).await?;
             for (object, _) in released.objects() {
                 // The roots of a timeline that wasn't surveyed may need the object.
-                let is_surveyed = pass.lines.iter().any(|other| other.timeline.directory == *object.directory);
+                let is_surveyed = pass.timelines.iter().any(|other| other.timeline.directory == *object.directory);
                 if is_surveyed && !self.needed.has(&object.directory, &object.id) {
                     self.remove_pages(bucket, &object.directory, &object.id, &object.name()).await?;
                 }
             }
             for Indexed { object: retired, .. } in surveyed.due.iter().filter(|root| is_retired(&root.object.name)) {
                 if !remove_unless_locked(bucket, &retired.name).await? {
-                    unfinished.insert(&surveyed.line.timeline);
+                    unfinished.insert(&surveyed.recorded.timeline);
                 }
             }
         }
         let mut gone = Gone::default();
-        let has_ended = |line: &Line| pass.lines.iter().any(|surveyed| surveyed.has_ended && surveyed.line == *line);
+        let has_ended = |recorded: &TimelineRecord| {
+            pass.timelines.iter().any(|surveyed| surveyed.has_ended && surveyed.recorded == *recorded)
+        };
         for cluster in scope.manifest.backups.keys() {
-            let mut lines = scope.manifest.lines.iter().filter(|line| line.cluster == *cluster).peekable();
-            gone.ended_clusters.extend((lines.peek().is_some() && lines.all(has_ended)).then(|| cluster.clone()));
+            let mut timelines =
+                scope.manifest.timelines.iter().filter(|recorded| recorded.cluster == *cluster).peekable();
+            gone.ended_clusters
+                .extend((timelines.peek().is_some() && timelines.all(has_ended)).then(|| cluster.clone()));
         }
         if pass.is_urgent || self.swept_at.is_none_or(|at| at.elapsed() >= scope.grace()) {
-            gone.lines = self.sweep(scope, pass).await?;
-            gone.lines.retain(|line| !unfinished.contains(&line.timeline));
+            gone.timelines = self.sweep(scope, pass).await?;
+            gone.timelines.retain(|recorded| !unfinished.contains(&recorded.timeline));
             self.swept_at = Some(Instant::now());
         }
         self.watch.end_pass();
@@ -524,18 +531,20 @@ impl Collector {
         Ok(())
     }
 
-    /// Removes the pages that failed uploads have left. Returns the lines that have no objects left.
+    /// Removes the pages that failed uploads have left. Returns the timelines that have no objects left.
     async fn sweep(&mut self, scope: &Scope<'_>, pass: &Pass) -> Result<Vec<GoneLine>, Error> {
         let bucket = &**scope.bucket;
         let mut gone = Vec::new();
-        for Surveyed { line, timeline, has_ended, .. } in pass.lines.iter().filter(|surveyed| surveyed.is_tended) {
+        for Surveyed { recorded, timeline, has_ended, .. } in
+            pass.timelines.iter().filter(|surveyed| surveyed.is_tended)
+        {
             let directory = &timeline.directory;
             // The objects of an upload that is still running have a higher index than all roots. An upload with a lower
             // index has been abandoned.
             let newest = if *has_ended { u64::MAX } else { timeline.bases.last().map_or(0, |base| base.index) };
             let mut is_empty = *has_ended && timeline.roots().next().is_none();
             let listed =
-                if line.timeline.is_empty() { BTreeMap::new() } else { list_objects(bucket, directory, 0).await? };
+                if recorded.timeline.is_empty() { BTreeMap::new() } else { list_objects(bucket, directory, 0).await? };
             // A full object store gets no new base backups, so `store_now` doesn't advance, and no object would ever
             // seem old. But an object that is older than all roots in `base/` has expired in any case.
             let expired_before = timeline.bases.first().filter(|_| pass.is_urgent).map_or(0, |base| base.index);
@@ -546,7 +555,7 @@ impl Collector {
             }
             if is_empty {
                 self.log_cuts.remove(directory);
-                gone.push(GoneLine { cluster: line.cluster.clone(), timeline: line.timeline.clone() });
+                gone.push(GoneLine { cluster: recorded.cluster.clone(), timeline: recorded.timeline.clone() });
             }
         }
         self.remove_abandoned_timelines(scope, pass).await?;
@@ -557,7 +566,7 @@ impl Collector {
     /// was never completed.
     async fn remove_abandoned_timelines(&self, scope: &Scope<'_>, pass: &Pass) -> Result<(), Error> {
         let bucket = &**scope.bucket;
-        let cluster = &scope.manifest.lines[scope.own].cluster;
+        let cluster = &scope.manifest.timelines[scope.own].cluster;
         let within = if scope.tends_others { scope.archive.into() } else { format!("{}{cluster}/", scope.archive) };
         let mut after = String::new();
         while let Some(first) = bucket.list_under(&within, &after).try_next().await? {
@@ -568,7 +577,7 @@ impl Collector {
             // Names in `base/`, `kept/` and `log/` sort before `pages/`. If the first object is one of pages, the
             // timeline has none of them.
             let Some((directory, _)) = ObjectId::parse(&first.name) else { continue };
-            if scope.manifest.lines.iter().any(|line| line.directory(scope.archive) == directory) {
+            if scope.manifest.timelines.iter().any(|recorded| recorded.directory(scope.archive) == directory) {
                 continue;
             }
             let objects = list_objects(bucket, directory, 0).await?;
@@ -596,13 +605,13 @@ impl Collector {
 }
 
 impl Surveyed {
-    /// Whether this is the cluster's own line, or a predecessor that this cluster is responsible for.
+    /// Whether this is the cluster's own timeline, or a predecessor that this cluster is responsible for.
     fn is_in_lineage(&self, scope: &Scope<'_>) -> bool {
-        self.is_tended && (self.line.standing == Standing::Former || self.is_own(scope))
+        self.is_tended && (self.recorded.standing == Standing::Former || self.is_own(scope))
     }
 
     fn is_own(&self, scope: &Scope<'_>) -> bool {
-        self.line == scope.manifest.lines[scope.own]
+        self.recorded == scope.manifest.timelines[scope.own]
     }
 
     /// Asserts the facts that allow a pass to remove objects of this timeline.
@@ -612,10 +621,13 @@ impl Surveyed {
             assert!(!self.timeline.bases.is_empty(), "this cluster's own timeline would lose its last base backup");
         } else {
             assert!(scope.tends_others, "a cluster that isn't responsible for other timelines would collect one");
-            assert!(self.line.is_managed, "a timeline that retention doesn't manage would be collected");
-            assert!(self.line.standing != Standing::Current, "another cluster's current timeline would be collected");
+            assert!(self.recorded.is_managed, "a timeline that retention doesn't manage would be collected");
             assert!(
-                self.line.standing != Standing::Claiming,
+                self.recorded.standing != Standing::Current,
+                "another cluster's current timeline would be collected"
+            );
+            assert!(
+                self.recorded.standing != Standing::Claiming,
                 "a timeline that may have later writes would be collected"
             );
         }

@@ -14,10 +14,10 @@ use futures::{StreamExt, TryStreamExt, stream};
 use serde::{Deserialize, Serialize};
 
 use super::pages::PagedBase;
-use super::recovery_point::RecoveryPoint;
+use super::restoring::recovery_point::RecoveryPoint;
 use super::timelines;
 use super::view;
-use crate::fetch::Error;
+use crate::access::unpack::Error;
 use rqlite_base::point_name;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{self as objects, Bucket, Condition, Http, Labels, Location, put};

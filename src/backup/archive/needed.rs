@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use super::pages::{Inventory, ObjectId};
 use super::timelines::{self, Indexed};
-use crate::fetch::Error;
+use crate::access::unpack::Error;
 use rqlite_objects::Bucket;
 
 /// The base backups of one timeline that stay.
 pub(super) struct Staying<'a> {
     pub directory: &'a str,
     pub roots: Vec<Indexed>,
-    /// See `Line::shares`.
+    /// See `TimelineRecord::shares`.
     pub shares: &'a BTreeSet<String>,
 }
 

@@ -31,7 +31,7 @@ mod upload;
 #[cfg(test)]
 mod tests;
 
-use crate::fetch::Error;
+use crate::access::unpack::Error;
 use rqlite_base::world::panics::Subtask;
 use rqlite_objects as objects;
 

@@ -14,8 +14,12 @@
 //! The [`collector`] carries a plan out: periodically on the leader ([`scan`]), or when an operator asks ([`prune`]).
 
 pub(crate) mod collector;
+pub(crate) mod expiry;
 pub(crate) mod plan;
 pub(crate) mod policy;
+pub mod prune;
+pub(crate) mod scan;
+pub(crate) mod tiers;
 
 #[cfg(test)]
 mod generated_archives;

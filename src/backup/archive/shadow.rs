@@ -99,7 +99,7 @@ fn scope<'a>(pass: &'a Pass<'_>, [bucket, plain]: &'a [Arc<dyn Bucket>; 2]) -> g
     let Policy { agent: Agent::Leader { own, tends_others }, keep, tiers, names, now, .. } = &pass.policy else {
         unreachable!()
     };
-    let own = pass.manifest.lines.iter().position(|it| it.directory(pass.archive) == *own).unwrap();
+    let own = pass.manifest.timelines.iter().position(|it| it.directory(pass.archive) == *own).unwrap();
     garbage::Scope {
         bucket,
         plain: &**plain,

@@ -13,7 +13,7 @@ use futures::future::{ready, try_join3};
 use futures::stream::{BoxStream, Peekable};
 use futures::{StreamExt, TryStreamExt};
 
-use crate::fetch::Error;
+use crate::access::unpack::Error;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::encrypted::{NO_KEY, is_encrypted};
 use rqlite_objects::{self as objects, Bucket, Content, ListedObject, Listing, Location};
@@ -323,7 +323,7 @@ pub(crate) fn head(base: &BaseBackup) -> Vec<u8> {
 }
 
 /// Returns the encoder for a segment. `number` is one higher than the number of the previous segment (see
-/// [`super::spans`]).
+/// [`crate::archive::view::spans`]).
 pub(crate) fn segment_encoder(number: u64) -> GzEncoder<Vec<u8>> {
     encoder(&number.to_le_bytes())
 }

@@ -11,7 +11,11 @@
 //! - [`coverage`] works out from these facts what can be restored.
 
 pub(crate) mod coverage;
+pub mod ranges;
+pub(crate) mod soundness;
+pub(crate) mod spans;
 pub(crate) mod survey;
+pub(crate) mod tail;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,7 +26,7 @@ use tokio::time::sleep;
 
 use super::pages::{Object, ObjectId};
 use super::timelines::{self, Indexed, Timeline};
-use crate::fetch::Error;
+use crate::access::unpack::Error;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{self as objects, Bucket, ListedObject};
 

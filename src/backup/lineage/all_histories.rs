@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 
 use super::changes::Leader;
-use super::record::{Found, Line, Place, Record};
+use super::record::{Found, Place, Record, Source};
 use super::rule::{Role, Verdict, decide};
 use rqlite_raft::convert::log_id;
 use rqlite_raft::runs::Runs;
@@ -127,18 +127,19 @@ impl World {
         self.store.iter().find(|objects| objects.cluster == *cluster && objects.place == *place)
     }
 
-    fn objects_of(&self, line: &Line) -> &Objects {
-        self.objects(&line.cluster, &line.place).expect("it has objects")
+    fn objects_of(&self, source: &Source) -> &Objects {
+        self.objects(&source.cluster, &source.place).expect("it has objects")
     }
 
-    /// Returns the record with the ends of the lines, as a recovery finds them.
+    /// Returns the record with the ends of the sources, as a recovery finds them.
     fn evidence(&self) -> Record {
         let mut record = self.record.clone();
-        for line in &mut record.lines {
-            let last = self.objects(&line.cluster, &line.place).map(|objects| objects.end().id);
-            if self.record.position(&line.cluster, &line.place).is_some_and(|at| self.record.lines[at] == *line) {
-                line.reached = line.reached.max(last);
-                line.found = last.map(|last| Found { last, sha256: None });
+        for source in &mut record.sources {
+            let last = self.objects(&source.cluster, &source.place).map(|objects| objects.end().id);
+            if self.record.position(&source.cluster, &source.place).is_some_and(|at| self.record.sources[at] == *source)
+            {
+                source.reached = source.reached.max(last);
+                source.found = last.map(|last| Found { last, sha256: None });
             }
         }
         record
@@ -188,13 +189,13 @@ impl World {
             }
             Step::Recover | Step::RecoverEarlier => {
                 let evidence = self.evidence();
-                let Verdict::Take(line) = decide(evidence.open()) else { return None };
-                let objects = self.objects_of(line).clone();
+                let Verdict::Take(source) = decide(evidence.open()) else { return None };
+                let objects = self.objects_of(source).clone();
                 if matches!(step, Step::Recover) {
-                    self.start(Origin { marks: line.marks(), ..Origin::default() }, objects.end().has);
+                    self.start(Origin { marks: source.marks(), ..Origin::default() }, objects.end().has);
                 } else {
                     let point = objects.log.iter().rfind(|entry| entry.has != objects.end().has && entry.has != 0)?;
-                    let end = Some(TimelineEntry { timeline: line.timeline()?.to_string(), index: point.id.index });
+                    let end = Some(TimelineEntry { timeline: source.timeline()?.to_string(), index: point.id.index });
                     self.start(Origin { end, ..Origin::default() }, point.has);
                     self.is_tangled = true;
                 }
@@ -219,7 +220,7 @@ impl World {
         let mut record = self.evidence();
         let leader = self.leader(&record, n);
         let Cluster { log, changed, timeline, .. } = self.clusters[n].clone();
-        let is_own = |place: &Place| record.own_line(&leader, place).is_ok();
+        let is_own = |place: &Place| record.own_source(&leader, place).is_ok();
         let continues =
             |place: &Place| self.objects(&leader.cluster, place).is_some_and(|objects| log.starts_with(&objects.log));
         let (place, length) = match timeline {
@@ -227,9 +228,10 @@ impl World {
                 ([Place::Backups, Place::SideBackups].into_iter().find(is_own)?, changed)
             }
             Some(place) if is_own(&place) && continues(&place) => (place, changed),
-            _ => {
-                (Place::Timeline(TimelineId::parse(&format!("t{n}x{}x{}", log.len(), record.lines.len()))?), log.len())
-            }
+            _ => (
+                Place::Timeline(TimelineId::parse(&format!("t{n}x{}x{}", log.len(), record.sources.len()))?),
+                log.len(),
+            ),
         };
         let objects = Objects { cluster: leader.cluster.clone(), place: place.clone(), log: log[..length].into() };
         let before = self.objects(&leader.cluster, &place).cloned();
@@ -273,7 +275,7 @@ impl World {
     fn check(&self, rule: Rule, step: Step) -> Result<(), String> {
         let evidence = self.evidence();
         let verdict = rule(self, &evidence);
-        let taken = if let Verdict::Take(line) = verdict { Some(self.objects_of(line).end().has) } else { None };
+        let taken = if let Verdict::Take(source) = verdict { Some(self.objects_of(source).end().has) } else { None };
         if taken.is_some_and(|taken| self.uploaded & !self.set_aside & !taken != 0) {
             return Err("a recovery lacks an uploaded write".into());
         }
@@ -344,7 +346,7 @@ fn copies_of_a_disk_that_take_turns_keep_each_other_s_writes() {
 fn a_rule_that_prefers_the_cluster_that_ran_last_loses_writes() {
     let rule: Rule = |world, record| {
         let last = &world.clusters[world.ran_last].descent.cluster;
-        match decide(record.open().filter(|line| line.cluster == *last)) {
+        match decide(record.open().filter(|source| source.cluster == *last)) {
             Verdict::Empty => decide(record.open()),
             verdict => verdict,
         }

@@ -1,4 +1,4 @@
-//! Describes the lines between which a person has to choose.
+//! Describes the sources between which a person has to choose.
 
 use std::fmt;
 
@@ -7,31 +7,31 @@ use serde::Serialize;
 
 use super::evidence::Evidence;
 use super::history::Writes;
-use super::record::{Line, Place};
+use super::record::{Place, Source};
 use super::rule::{Verdict, decide};
+use crate::access::identity;
+use crate::access::unpack::Error;
 use crate::archive::timelines::{Indexed, SegmentReader};
-use crate::fetch::Error;
-use crate::identity;
+use crate::archive::view::tail::TimelineEnd;
 use crate::recovery::full_backup;
-use crate::recovery::tail::TimelineEnd;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::UnixTime;
 use rqlite_db::command::writes::{Origin, Write};
 use rqlite_objects::Bucket;
 use rqlite_store::archive::is_maintenance;
 
-/// Number of segments that are read to count the writes of a line. Somebody is waiting for the answer.
+/// Number of segments that are read to count the writes of a source. Somebody is waiting for the answer.
 const SEGMENTS_MAX: usize = 100;
 
-/// A line with writes that others lack.
+/// A source with writes that others lack.
 #[derive(Clone, Debug, Serialize)]
 pub struct Candidate {
-    /// Whose line it is.
+    /// Whose source it is.
     pub name: String,
     /// When the last write was made, and how many writes the others lack, in words: neither is always known exactly.
     pub last_write: String,
     pub writes: String,
-    /// What makes a recovery take this line.
+    /// What makes a recovery take this source.
     pub setting: String,
 }
 
@@ -51,19 +51,19 @@ struct Counted {
 }
 
 impl Evidence {
-    /// Describes `line` as against the `others`. With `by_point`, the setting is one that also takes a line that is set
+    /// Describes `source` as against the `others`. With `by_point`, the setting is one that also takes a source that is set
     /// aside.
     pub(crate) async fn describe(
         &self,
         bucket: &dyn Bucket,
-        line: &Line,
+        source: &Source,
         others: &[Writes],
         by_point: bool,
     ) -> Candidate {
-        let cluster = &line.cluster;
-        let last = line.uploaded().last.filter(|last| line.history.inherited.last.as_ref() != Some(last));
+        let cluster = &source.cluster;
+        let last = source.uploaded().last.filter(|last| source.history.inherited.last.as_ref() != Some(last));
         let last = last.map_or(0, |last| last.entry.index);
-        let first = others.iter().map(|other| first_lacking(line, other)).max().unwrap_or(0);
+        let first = others.iter().map(|other| first_lacking(source, other)).max().unwrap_or(0);
         let mut candidate = Candidate {
             name: format!("cluster {cluster}"),
             last_write: "unknown".into(),
@@ -71,8 +71,8 @@ impl Evidence {
             setting: format!("\"cluster\": \"{cluster}\""),
         };
         let of_cluster = decide(self.record.open().filter(|other| other.cluster == *cluster));
-        let by_point = by_point || !matches!(of_cluster, Verdict::Take(_)) || self.record.successor(line).is_some();
-        if let Some(tail) = self.tail_of(line) {
+        let by_point = by_point || !matches!(of_cluster, Verdict::Take(_)) || self.record.successor(source).is_some();
+        if let Some(tail) = self.tail_of(source) {
             candidate.name += &format!(", timeline {}", tail.timeline.name);
             if by_point {
                 candidate.setting = format!("\"at\": \"{}/{}\"", tail.timeline.name, tail.end());
@@ -84,14 +84,14 @@ impl Evidence {
             } else if let Ok(last) = &tail.last {
                 candidate.last_write = format!("by {}", rfc3339(Some(last.time)));
             }
-        } else if let Some(backup) = self.backup_of(line) {
+        } else if let Some(backup) = self.backup_of(source) {
             if by_point {
-                candidate.setting = format!("\"at\": \"backup\", and {}", setting_for(line, &backup.name, others));
+                candidate.setting = format!("\"at\": \"backup\", and {}", setting_for(source, &backup.name, others));
             }
             if let Some(time) = backup.labels.as_ref().and_then(identity::time) {
                 candidate.last_write = format!("by {}", rfc3339(Some(time)));
             }
-            if full_backup::is_foreign(line) {
+            if full_backup::is_foreign(source) {
                 candidate.name = format!("{}, which rqlite or another program has written", backup.name);
                 candidate.writes = "an unknown number of its writes".into();
             }
@@ -101,28 +101,28 @@ impl Evidence {
         candidate
     }
 
-    /// Returns the message that asks a person to choose one of `lines`.
-    pub(crate) async fn question(&self, bucket: &dyn Bucket, lines: &[&Line]) -> String {
+    /// Returns the message that asks a person to choose one of `sources`.
+    pub(crate) async fn question(&self, bucket: &dyn Bucket, sources: &[&Source]) -> String {
         let mut text = String::from(
             "several clusters may have the newest state, because each has writes that the others lack. If the right one \
              is running, promote it (POST /auto-backup?promote). Otherwise choose one in the configuration file:",
         );
-        for line in lines {
+        for source in sources {
             let others: Vec<Writes> =
-                lines.iter().filter(|other| *other != line).map(|other| other.uploaded()).collect();
-            text += &format!("\n  {}", self.describe(bucket, line, &others, false).await);
+                sources.iter().filter(|other| *other != source).map(|other| other.uploaded()).collect();
+            text += &format!("\n  {}", self.describe(bucket, source, &others, false).await);
         }
         text
     }
 }
 
-/// Returns the setting that selects the full backup `name` of `line`, even after one of the `others` has taken its place.
-fn setting_for(line: &Line, name: &str, others: &[Writes]) -> String {
-    let cluster = &line.cluster;
+/// Returns the setting that selects the full backup `name` of `source`, even after one of the `others` has taken its place.
+fn setting_for(source: &Source, name: &str, others: &[Writes]) -> String {
+    let cluster = &source.cluster;
     let shares_id = others.iter().any(|other| other.reach.last().is_some_and(|mark| *mark.run == **cluster));
-    if line.place != Place::Backups || line.backups.iter().any(|stamp| !stamp.is_empty()) {
+    if source.place != Place::Backups || source.backups.iter().any(|stamp| !stamp.is_empty()) {
         format!("{name} as the name in \"sub\"")
-    } else if shares_id || full_backup::is_foreign(line) {
+    } else if shares_id || full_backup::is_foreign(source) {
         format!("{name} as the name in \"sub\" (after a promotion, its copy, which the leader's log names)")
     } else {
         format!("\"cluster\": \"{cluster}\"")
@@ -133,12 +133,12 @@ fn writes(bound: &str, count: u64) -> String {
     format!("{bound}{count} of its writes")
 }
 
-/// Returns the index from which `other` lacks the writes of `line`.
-fn first_lacking(line: &Line, other: &Writes) -> u64 {
+/// Returns the index from which `other` lacks the writes of `source`.
+fn first_lacking(source: &Source, other: &Writes) -> u64 {
     let after = |run| other.of_run(run).map(|mark| mark.entry.index + 1);
-    let runs = &line.history.runs;
+    let runs = &source.history.runs;
     let shared = runs.iter().rev().find_map(|run| after(&run.id));
-    shared.or(after(&line.history.log)).or(runs.first().map(|run| run.first)).unwrap_or(0).max(1)
+    shared.or(after(&source.history.log)).or(runs.first().map(|run| run.first)).unwrap_or(0).max(1)
 }
 
 /// Counts the requests that have written to the entries `first..=last`, the newest first.

@@ -1,4 +1,4 @@
-//! The record of all lines. `docs/reference/archive-format.md` describes how it is stored.
+//! The record of all sources. `docs/reference/archive-format.md` describes how it is stored.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,8 @@ use rqlite_store::points::{EntryId, Mark};
 #[serde(default)]
 pub(crate) struct Record {
     /// In the order in which they began.
-    pub lines: Vec<Line>,
+    #[serde(rename = "lines")]
+    pub sources: Vec<Source>,
     /// The highest sequence number of a full backup.
     pub number: u64,
     /// The clusters that have had backups in this location, and have found all of them gone.
@@ -28,7 +29,7 @@ pub(crate) struct Record {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Line {
+pub(crate) struct Source {
     pub cluster: ClusterId,
     pub place: Place,
     pub status: Status,
@@ -46,7 +47,7 @@ pub(crate) struct Line {
     pub found: Option<Found>,
 }
 
-/// Where the objects of a line are.
+/// Where the objects of a source are.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Place {
@@ -61,12 +62,12 @@ pub(crate) enum Place {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Status {
     Open,
-    /// A later line has all its writes, so nobody looks at its objects. Its cluster opens it again before an upload.
+    /// A later source has all its writes, so nobody looks at its objects. Its cluster opens it again before an upload.
     Closed,
     SetAside,
 }
 
-/// The end of a line's objects.
+/// The end of a source's objects.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct Found {
     pub last: EntryId,
@@ -74,7 +75,7 @@ pub(crate) struct Found {
     pub sha256: Option<String>,
 }
 
-impl Line {
+impl Source {
     pub(crate) fn new(cluster: ClusterId, place: Place) -> Self {
         Self {
             history: History::unknown(RunId::from(&cluster)),
@@ -93,8 +94,8 @@ impl Line {
         if let Place::Timeline(timeline) = &self.place { Some(timeline) } else { None }
     }
 
-    /// Notes that this line isn't from the log of the node that runs now, so that their indexes are never compared. A
-    /// recorded line needs no such note, because its runs show that. Returns whether anything has changed.
+    /// Notes that this source isn't from the log of the node that runs now, so that their indexes are never compared. A
+    /// recorded source needs no such note, because its runs show that. Returns whether anything has changed.
     pub(crate) fn disown(&mut self) -> bool {
         let is_due = self.writer.is_empty() && *self.history.log == *self.cluster;
         if is_due {
@@ -113,12 +114,12 @@ impl Line {
         self.history.at(self.history.known.max(self.reached.unwrap_or_default()))
     }
 
-    /// Returns the writes that a recovery would get from this line.
+    /// Returns the writes that a recovery would get from this source.
     pub(crate) fn restorable(&self) -> Option<Writes> {
         Some(self.history.at(self.found.as_ref()?.last))
     }
 
-    /// Returns the [`Origin::marks`] of a cluster that is recovered from this line.
+    /// Returns the [`Origin::marks`] of a cluster that is recovered from this source.
     pub(crate) fn marks(&self) -> Vec<Mark> {
         let writes = self.restorable().unwrap_or_default();
         let runs = [&self.history.log].into_iter().chain(writes.last.as_ref().map(|last| &last.run));
@@ -127,34 +128,34 @@ impl Line {
 }
 
 impl Record {
-    pub(crate) fn open(&self) -> impl DoubleEndedIterator<Item = &Line> + Clone {
-        self.lines.iter().filter(|line| line.status == Status::Open)
+    pub(crate) fn open(&self) -> impl DoubleEndedIterator<Item = &Source> + Clone {
+        self.sources.iter().filter(|source| source.status == Status::Open)
     }
 
-    pub(crate) fn lines_of(&self, cluster: &str) -> impl DoubleEndedIterator<Item = &Line> + Clone {
-        self.lines.iter().filter(move |line| *line.cluster == *cluster)
+    pub(crate) fn sources_of(&self, cluster: &str) -> impl DoubleEndedIterator<Item = &Source> + Clone {
+        self.sources.iter().filter(move |source| *source.cluster == *cluster)
     }
 
-    /// Whether `cluster` has lines, and a person has set all of them aside.
+    /// Whether `cluster` has sources, and a person has set all of them aside.
     pub(crate) fn is_set_aside(&self, cluster: &str) -> bool {
-        let mut lines = self.lines_of(cluster).peekable();
-        lines.peek().is_some() && lines.all(|line| line.status == Status::SetAside)
+        let mut sources = self.sources_of(cluster).peekable();
+        sources.peek().is_some() && sources.all(|source| source.status == Status::SetAside)
     }
 
-    /// Returns the last line that has had full backups under the name in the settings.
-    pub(crate) fn last_named(&self) -> Option<&Line> {
-        self.lines.iter().rfind(|line| line.place == Place::Backups && line.reached.is_some())
+    /// Returns the last source that has had full backups under the name in the settings.
+    pub(crate) fn last_named(&self) -> Option<&Source> {
+        self.sources.iter().rfind(|source| source.place == Place::Backups && source.reached.is_some())
     }
 
     pub(crate) fn position(&self, cluster: &ClusterId, place: &Place) -> Option<usize> {
-        self.lines.iter().rposition(|line| line.cluster == *cluster && line.place == *place)
+        self.sources.iter().rposition(|source| source.cluster == *cluster && source.place == *place)
     }
 
     /// Returns the writes with which a cluster of this `origin` has begun.
     pub(crate) fn inherited(&self, origin: &Origin) -> Writes {
         let mut writes = if origin.marks.is_empty() { self.look_up(origin) } else { Writes::up_to(&origin.marks) };
-        for line in self.lines.iter().rev() {
-            let uploaded = line.uploaded();
+        for source in self.sources.iter().rev() {
+            let uploaded = source.uploaded();
             if uploaded.last.is_some() && writes.contains(&uploaded) {
                 writes.absorb(&uploaded);
             }
@@ -165,12 +166,12 @@ impl Record {
     /// Finds the state that an origin names only by a recovery point, or by the checksum of a file.
     fn look_up(&self, origin: &Origin) -> Writes {
         let of_point = origin.end.as_ref().and_then(|end| {
-            let line = self.lines.iter().find(|line| line.timeline().is_some_and(|id| **id == end.timeline))?;
-            Some(line.history.at(EntryId { term: line.reached?.term, index: end.index }))
+            let source = self.sources.iter().find(|source| source.timeline().is_some_and(|id| **id == end.timeline))?;
+            Some(source.history.at(EntryId { term: source.reached?.term, index: end.index }))
         });
         let is_file = |found: &Found| found.sha256.as_ref() == Some(&origin.sha256);
         let of_file =
-            self.lines.iter().find(|line| line.found.as_ref().is_some_and(is_file)).and_then(Line::restorable);
+            self.sources.iter().find(|source| source.found.as_ref().is_some_and(is_file)).and_then(Source::restorable);
         match (of_point, of_file) {
             (Some(point), Some(file)) if !point.contains(&file) => file,
             (Some(writes), _) | (None, Some(writes)) => writes,

@@ -13,10 +13,10 @@ use super::changes::{Forked, Leader};
 use super::evidence::Evidence;
 use super::record::{Place, Record};
 use super::rule::Role;
+use crate::access::document::{self, ATTEMPTS_MAX, Document, FORBIDDEN_PAUSE};
 use crate::config;
-use crate::document::{self, ATTEMPTS_MAX, Document, FORBIDDEN_PAUSE};
-use crate::duties::{PublisherStatus, QUORUM_TIMEOUT};
-use crate::failure::Failure;
+use crate::leader::publisher_status::{PublisherStatus, QUORUM_TIMEOUT};
+use crate::leader::round_error::RoundError;
 use crate::recovery::full_backup;
 use rqlite_objects::{Bucket, Condition, Error, Http};
 use rqlite_store::Store;
@@ -35,7 +35,7 @@ pub(crate) struct Recorder {
     /// The status of the full backups, which says what the account may do.
     health: Arc<Mutex<PublisherStatus>>,
     /// Held during an update.
-    source: tokio::sync::Mutex<Source>,
+    cache: tokio::sync::Mutex<Cache>,
     is_stale: AtomicBool,
     view: Mutex<Option<Arc<View>>>,
     error: Mutex<Option<String>>,
@@ -50,7 +50,7 @@ pub(crate) struct View {
 }
 
 #[derive(Default)]
-struct Source {
+struct Cache {
     record: Record,
     /// The version of the stored record, and the term in which the evidence was gathered.
     version: Option<String>,
@@ -74,7 +74,7 @@ impl Recorder {
             settings: settings.clone(),
             is_restore_source,
             health,
-            source: Default::default(),
+            cache: Default::default(),
             is_stale: AtomicBool::new(false),
             view: Mutex::default(),
             error: Mutex::default(),
@@ -104,21 +104,21 @@ impl Recorder {
     pub(crate) async fn look_for_strangers(&self) -> Result<(), Error> {
         let Some(view) = self.view().filter(|view| view.is_stored) else { return Ok(()) };
         let newest = view.record.last_named();
-        let Some(stamp) = newest.and_then(|line| line.backups.first()) else { return Ok(()) };
+        let Some(stamp) = newest.and_then(|source| source.backups.first()) else { return Ok(()) };
         let bucket = self.settings.location.open(&self.http)?;
         let found = full_backup::since(&*bucket, &self.settings.for_recovery(), Some(stamp), true).await?;
-        if found.iter().any(|backup| !view.record.lines.iter().any(|line| backup.belongs_to(line))) {
+        if found.iter().any(|backup| !view.record.sources.iter().any(|source| backup.belongs_to(source))) {
             self.look_again();
         }
         Ok(())
     }
 
-    pub(crate) async fn refresh(&self) -> Result<Arc<View>, Failure> {
+    pub(crate) async fn refresh(&self) -> Result<Arc<View>, RoundError> {
         self.update(&|_, _| Ok(false)).await
     }
 
     /// Must succeed before the entries up to `index` are uploaded to `place`.
-    pub(crate) async fn announce(&self, place: &Place, index: u64) -> Result<(), Failure> {
+    pub(crate) async fn announce(&self, place: &Place, index: u64) -> Result<(), RoundError> {
         self.update(&|record, leader| record.announce(leader, place, index)).await.map(drop)
     }
 
@@ -128,17 +128,17 @@ impl Recorder {
     }
 
     /// Applies `change` to the newest record.
-    pub(crate) async fn update(&self, change: Change<'_>) -> Result<Arc<View>, Failure> {
+    pub(crate) async fn update(&self, change: Change<'_>) -> Result<Arc<View>, RoundError> {
         self.retry(true, change).await
     }
 
     /// Without `reads`, the first attempt assumes that the record is still the same.
-    async fn retry(&self, reads: bool, change: Change<'_>) -> Result<Arc<View>, Failure> {
-        let mut source = self.source.lock().await;
+    async fn retry(&self, reads: bool, change: Change<'_>) -> Result<Arc<View>, RoundError> {
+        let mut cache = self.cache.lock().await;
         let mut updated = Err(Error::Changed.into());
         for attempt in 0..ATTEMPTS_MAX {
-            updated = Box::pin(self.attempt(&mut source, reads || attempt > 0, change)).await;
-            if !matches!(updated, Err(Failure::Store(Error::Changed))) {
+            updated = Box::pin(self.attempt(&mut cache, reads || attempt > 0, change)).await;
+            if !matches!(updated, Err(RoundError::Store(Error::Changed))) {
                 break;
             }
         }
@@ -147,7 +147,7 @@ impl Recorder {
                 *self.view.lock() = Some(view.clone());
                 *self.error.lock() = None;
             }
-            Err(Failure::Node(_) | Failure::Early | Failure::Forked) => {}
+            Err(RoundError::Node(_) | RoundError::Early | RoundError::Forked) => {}
             Err(failure) => {
                 let text = format!("cannot update {}: {failure}", Record::name(self.settings.location.name()));
                 if self.error.lock().replace(text.clone()).is_none() {
@@ -158,46 +158,46 @@ impl Recorder {
         updated
     }
 
-    async fn attempt(&self, source: &mut Source, reads: bool, change: Change<'_>) -> Result<Arc<View>, Failure> {
+    async fn attempt(&self, cache: &mut Cache, reads: bool, change: Change<'_>) -> Result<Arc<View>, RoundError> {
         let location = &self.settings.location;
         let archive = self.store.archive();
-        archive.descent().await.ok_or(Failure::Early)?;
+        archive.descent().await.ok_or(RoundError::Early)?;
         let bucket = location.open(&self.http)?;
-        let is_kept = source.forbidden_at.is_none_or(|at| at.elapsed() >= FORBIDDEN_PAUSE)
+        let is_kept = cache.forbidden_at.is_none_or(|at| at.elapsed() >= FORBIDDEN_PAUSE)
             && self.health.lock().capabilities.is_none_or(|found| found.may_read);
-        let version = if reads && is_kept { self.version(&*bucket, source).await? } else { source.version.clone() };
+        let version = if reads && is_kept { self.version(&*bucket, cache).await? } else { cache.version.clone() };
         let term = Some(self.store.leadership().term());
-        if self.is_stale.swap(false, Ordering::Relaxed) || version != source.version || term != source.term {
-            source.term = None;
+        if self.is_stale.swap(false, Ordering::Relaxed) || version != cache.version || term != cache.term {
+            cache.term = None;
             let evidence = Box::pin(Evidence::gather(&*bucket, &self.settings.for_recovery())).await?;
             // A deposed leader would take the writes of its successor for those of a rival.
             archive.archive_progress(QUORUM_TIMEOUT).await?;
             // What was never stored is no decision.
-            if source.version.is_none() {
-                source.record = Record::default();
+            if cache.version.is_none() {
+                cache.record = Record::default();
             }
-            source.version = evidence.version.clone().or(version);
-            let descent = archive.descent().await.ok_or(Failure::Early)?;
-            (source.record, source.is_due) =
-                evidence.take_up(&descent, &source.record, &self.settings, self.is_restore_source);
-            source.term = term;
+            cache.version = evidence.version.clone().or(version);
+            let descent = archive.descent().await.ok_or(RoundError::Early)?;
+            (cache.record, cache.is_due) =
+                evidence.take_up(&descent, &cache.record, &self.settings, self.is_restore_source);
+            cache.term = term;
         }
-        let descent = archive.descent().await.ok_or(Failure::Early)?;
+        let descent = archive.descent().await.ok_or(RoundError::Early)?;
         let process = self.store.members().identity().hello().run;
-        let mut record = source.record.clone();
+        let mut record = cache.record.clone();
         let leader = record.leader(&descent, &process);
-        let is_due = change(&mut record, &leader).map_err(|Forked| Failure::Forked)? || source.is_due;
+        let is_due = change(&mut record, &leader).map_err(|Forked| RoundError::Forked)? || cache.is_due;
         if is_due && is_kept {
             // Not every object store enforces the condition.
-            if !reads && self.version(&*bucket, source).await? != source.version {
+            if !reads && self.version(&*bucket, cache).await? != cache.version {
                 return Err(Error::Changed.into());
             }
-            let condition = source.version.clone().map_or(Condition::Absent, Condition::Matches);
+            let condition = cache.version.clone().map_or(Condition::Absent, Condition::Matches);
             let plain = location.unencrypted().open(&self.http)?;
             match document::write(&*plain, location.name(), &record, condition).await {
-                Ok(version) => source.version = version,
-                Err(Error::Forbidden(why)) if source.version.is_none() => {
-                    if source.forbidden_at.replace(Instant::now()).is_none() {
+                Ok(version) => cache.version = version,
+                Err(Error::Forbidden(why)) if cache.version.is_none() => {
+                    if cache.forbidden_at.replace(Instant::now()).is_none() {
                         let name = Record::name(location.name());
                         tracing::warn!(
                             "the account may not keep {name}, so a recovery may have to ask more often: {why}"
@@ -207,20 +207,20 @@ impl Recorder {
                 Err(error) => return Err(error.into()),
             }
         }
-        source.is_due = is_due && source.forbidden_at.is_some() && source.version.is_none();
-        source.record = record.clone();
-        let has_backups = record.lines_of(&descent.cluster).any(|line| line.found.is_some());
-        if has_backups && source.version.is_some() && descent.backup_location != location.to_string() {
+        cache.is_due = is_due && cache.forbidden_at.is_some() && cache.version.is_none();
+        cache.record = record.clone();
+        let has_backups = record.sources_of(&descent.cluster).any(|source| source.found.is_some());
+        if has_backups && cache.version.is_some() && descent.backup_location != location.to_string() {
             archive.set_backup_location(location.to_string()).await?;
         }
-        Ok(Arc::new(View { leader: record.leader(&descent, &process), record, is_stored: is_kept && !source.is_due }))
+        Ok(Arc::new(View { leader: record.leader(&descent, &process), record, is_stored: is_kept && !cache.is_due }))
     }
 
-    async fn version(&self, bucket: &dyn Bucket, source: &Source) -> Result<Option<String>, Error> {
+    async fn version(&self, bucket: &dyn Bucket, cache: &Cache) -> Result<Option<String>, Error> {
         match bucket.head(&Record::name(self.settings.location.name())).await {
             // S3 also answers "forbidden" if there is no record and the account may not list objects. If there is one
             // after all, the conditional write fails.
-            Err(Error::Forbidden(_)) if source.version.is_none() => Ok(None),
+            Err(Error::Forbidden(_)) if cache.version.is_none() => Ok(None),
             found => Ok(found?.map(|found| found.version)),
         }
     }

@@ -1,17 +1,17 @@
-//! The rule by which a recovery chooses its line, and what it means for a running cluster.
+//! The rule by which a recovery chooses its source, and what it means for a running cluster.
 
 use serde::Serialize;
 
 use super::history::Writes;
-use super::record::{Line, Record, Status};
+use super::record::{Record, Source, Status};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Verdict<'a> {
-    Take(&'a Line),
-    /// This line has had all writes, but its newest objects are missing.
-    Incomplete(&'a Line),
-    /// Each of these lines has writes that the others lack.
-    Ask(Vec<&'a Line>),
+    Take(&'a Source),
+    /// This source has had all writes, but its newest objects are missing.
+    Incomplete(&'a Source),
+    /// Each of these sources has writes that the others lack.
+    Ask(Vec<&'a Source>),
     /// Nothing was uploaded.
     Empty,
 }
@@ -29,50 +29,53 @@ pub(crate) enum Role {
     SetAside,
 }
 
-/// Applies the rule to `lines`.
-pub(crate) fn decide<'a>(lines: impl Iterator<Item = &'a Line>) -> Verdict<'a> {
-    let mut lines: Vec<&Line> = lines.filter(|line| line.reached.is_some()).collect();
-    // Of several lines with all writes, any would do. The last cluster has the newest keys, and its full backup needs no
+/// Applies the rule to `sources`.
+pub(crate) fn decide<'a>(sources: impl Iterator<Item = &'a Source>) -> Verdict<'a> {
+    let mut sources: Vec<&Source> = sources.filter(|source| source.reached.is_some()).collect();
+    // Of several sources with all writes, any would do. The last cluster has the newest keys, and its full backup needs no
     // replay.
-    let clusters: Vec<_> = lines.iter().map(|line| &line.cluster).collect();
-    lines.sort_by_key(|line| {
-        (clusters.iter().position(|cluster| **cluster == line.cluster), line.reached, line.timeline().is_none())
+    let clusters: Vec<_> = sources.iter().map(|source| &source.cluster).collect();
+    sources.sort_by_key(|source| {
+        (clusters.iter().position(|cluster| **cluster == source.cluster), source.reached, source.timeline().is_none())
     });
-    let has_all = |writes: Writes| lines.iter().all(|line| writes.contains(&line.uploaded()));
-    if let Some(line) = lines.iter().rfind(|line| line.restorable().is_some_and(has_all)) {
-        return Verdict::Take(line);
+    let has_all = |writes: Writes| sources.iter().all(|source| writes.contains(&source.uploaded()));
+    if let Some(source) = sources.iter().rfind(|source| source.restorable().is_some_and(has_all)) {
+        return Verdict::Take(source);
     }
-    match ends(lines) {
+    match ends(sources) {
         ends if ends.is_empty() => Verdict::Empty,
         ends if ends.len() == 1 => Verdict::Incomplete(ends[0]),
         ends => Verdict::Ask(ends),
     }
 }
 
-/// Returns those `lines` that no other one contains. Of equal lines, a timeline is preferred, which says more about its
+/// Returns those `sources` that no other one contains. Of equal sources, a timeline is preferred, which says more about its
 /// writes.
-pub(crate) fn ends(mut lines: Vec<&Line>) -> Vec<&Line> {
-    lines.sort_by_key(|line| (line.found.is_none(), line.timeline().is_none()));
-    let mut ends: Vec<&Line> = Vec::new();
-    for line in lines {
-        if !ends.iter().any(|end| end.uploaded().contains(&line.uploaded())) {
-            ends.retain(|end| !line.uploaded().contains(&end.uploaded()));
-            ends.push(line);
+pub(crate) fn ends(mut sources: Vec<&Source>) -> Vec<&Source> {
+    sources.sort_by_key(|source| (source.found.is_none(), source.timeline().is_none()));
+    let mut ends: Vec<&Source> = Vec::new();
+    for source in sources {
+        if !ends.iter().any(|end| end.uploaded().contains(&source.uploaded())) {
+            ends.retain(|end| !source.uploaded().contains(&end.uploaded()));
+            ends.push(source);
         }
     }
     ends
 }
 
 impl Record {
-    /// Returns the open lines that have a write which `writes` lack.
-    pub(crate) fn beyond(&self, writes: &Writes) -> Vec<&Line> {
-        self.open().filter(|line| !writes.contains(&line.uploaded())).collect()
+    /// Returns the open sources that have a write which `writes` lack.
+    pub(crate) fn beyond(&self, writes: &Writes) -> Vec<&Source> {
+        self.open().filter(|source| !writes.contains(&source.uploaded())).collect()
     }
 
     /// Returns the role of `cluster`, whose database has these `writes`.
     pub(crate) fn role(&self, cluster: &str, writes: &Writes) -> Role {
-        // Copies of a disk share the id, so a line is this cluster's own only if the database has its writes.
-        if self.lines_of(cluster).any(|line| line.status == Status::SetAside && writes.contains(&line.announced())) {
+        // Copies of a disk share the id, so a source is this cluster's own only if the database has its writes.
+        if self
+            .sources_of(cluster)
+            .any(|source| source.status == Status::SetAside && writes.contains(&source.announced()))
+        {
             return Role::SetAside;
         }
         match ends(self.beyond(writes))[..] {
@@ -82,15 +85,15 @@ impl Record {
         }
     }
 
-    /// Returns the line that makes the choice of `line`'s cluster stale: one that has followed it, or was promoted over
+    /// Returns the source that makes the choice of `source`'s cluster stale: one that has followed it, or was promoted over
     /// it.
-    pub(crate) fn successor(&self, line: &Line) -> Option<&Line> {
-        let writes = line.uploaded();
+    pub(crate) fn successor(&self, source: &Source) -> Option<&Source> {
+        let writes = source.uploaded();
         let others =
-            self.lines.iter().filter(|other| other.cluster != line.cluster && other.status != Status::SetAside);
+            self.sources.iter().filter(|other| other.cluster != source.cluster && other.status != Status::SetAside);
         others.filter(|other| other.reached.is_some()).rfind(|other| {
             let has_more = other.uploaded().contains(&writes) && !writes.contains(&other.uploaded());
-            has_more || other.chosen.as_ref() == Some(&line.cluster) || line.status != Status::Open
+            has_more || other.chosen.as_ref() == Some(&source.cluster) || source.status != Status::Open
         })
     }
 }

@@ -2,9 +2,10 @@
 
 use super::changes::Leader;
 use super::evidence::Evidence;
-use super::record::{Line, Place, Record, Status};
+use super::record::{Place, Record, Source, Status};
+use crate::access::identity;
+use crate::config;
 use crate::recovery::full_backup;
-use crate::{config, identity};
 use rqlite_store::archive::Descent;
 
 impl Evidence {
@@ -24,7 +25,7 @@ impl Evidence {
         // its origin says whether it has that backup.
         let has_failed_to_restore = is_restore_source && descent.origin.is_empty();
         let replaces_all = self.is_of_rqlite(settings) && !has_failed_to_restore && descent.origin.marks.is_empty();
-        if replaces_all && descent.origin.is_empty() && record.open().next().is_some() && previous.lines.is_empty() {
+        if replaces_all && descent.origin.is_empty() && record.open().next().is_some() && previous.sources.is_empty() {
             tracing::warn!(
                 "this cluster has begun empty, and its backups take the place of rqlite's in {}. If it was to have that data, \
                  restore rqlite's last backup by its name",
@@ -32,46 +33,48 @@ impl Evidence {
             );
         }
         let mut is_known = false;
-        for (at, line) in record.lines.iter_mut().enumerate() {
-            if line.cluster == *cluster {
-                is_known |= at < self.recorded || line.found.is_some();
-                if self.is_of_other_log(line, descent, &leader) {
-                    line.disown();
+        for (at, source) in record.sources.iter_mut().enumerate() {
+            if source.cluster == *cluster {
+                is_known |= at < self.recorded || source.found.is_some();
+                if self.is_of_other_log(source, descent, &leader) {
+                    source.disown();
                 }
-                if settings.adopt && line.writer.is_empty() && line.place == Place::Backups {
+                if settings.adopt && source.writer.is_empty() && source.place == Place::Backups {
                     record.adopters.insert(cluster.clone());
                 }
             }
-            if replaces_all || self.version.is_none() && previous.is_set_aside(&line.cluster) {
-                line.status = Status::SetAside;
+            if replaces_all || self.version.is_none() && previous.is_set_aside(&source.cluster) {
+                source.status = Status::SetAside;
             }
         }
         if !is_known && self.unread.is_none() && descent.backup_location == settings.location.to_string() {
             record.began_anew.insert(cluster.clone());
         }
-        let is_due = record != self.record || record.lines.len() > self.recorded;
+        let is_due = record != self.record || record.sources.len() > self.recorded;
         // Retention has removed what the manifest no longer has.
-        if !is_due && !self.manifest.lines.is_empty() {
-            record.lines.retain(|line| line.status != Status::Closed || self.manifest.line_for(line).is_some());
+        if !is_due && !self.manifest.timelines.is_empty() {
+            record
+                .sources
+                .retain(|source| source.status != Status::Closed || self.manifest.timeline_for(source).is_some());
         }
         (record, is_due)
     }
 
     /// Whether the location has nothing but backups of rqlite.
     fn is_of_rqlite(&self, settings: &config::Backup) -> bool {
-        self.record.lines.iter().all(|line| {
-            let labels = self.backup_of(line).and_then(|backup| backup.labels.as_ref());
+        self.record.sources.iter().all(|source| {
+            let labels = self.backup_of(source).and_then(|backup| backup.labels.as_ref());
             let has_index = labels.is_some_and(|labels| labels.contains_key(settings.location.index_label()));
-            full_backup::is_foreign(line) && (has_index || line.backups.iter().any(|stamp| !stamp.is_empty()))
+            full_backup::is_foreign(source) && (has_index || source.backups.iter().any(|stamp| !stamp.is_empty()))
         })
     }
 
-    /// Whether `line` has an entry that the `leader` can't have had, because it runs from an old copy of a disk.
-    fn is_of_other_log(&self, line: &Line, descent: &Descent, leader: &Leader) -> bool {
+    /// Whether `source` has an entry that the `leader` can't have had, because it runs from an old copy of a disk.
+    fn is_of_other_log(&self, source: &Source, descent: &Descent, leader: &Leader) -> bool {
         let applied = descent.applied;
         let unnamed = leader.history.runs.first().filter(|run| run.id == leader.history.log);
-        line.reached.is_some_and(|reached| reached.index > applied.index || reached.term > applied.term)
-            || self.backup_of(line).is_some_and(|backup| match backup.labels.as_ref().and_then(identity::written) {
+        source.reached.is_some_and(|reached| reached.index > applied.index || reached.term > applied.term)
+            || self.backup_of(source).is_some_and(|backup| match backup.labels.as_ref().and_then(identity::written) {
                 Some(_) => !leader.writes.contains(&backup.writes()),
                 None => unnamed.is_some_and(|run| backup.entry().index > run.end),
             })

@@ -1,22 +1,22 @@
-//! Makes lines of what the record doesn't account for: the objects of earlier releases, of rqlite, and of accounts that
+//! Makes sources of what the record doesn't account for: the objects of earlier releases, of rqlite, and of accounts that
 //! may not write the record. Nothing says which of their entries are writes, so all count as such.
 
 use super::evidence::Evidence;
 use super::history::History;
-use super::record::{Line, Place, Status};
-use crate::archive::scan::find_copy;
+use super::record::{Place, Source, Status};
+use crate::access::identity::{self, CLUSTER, Origin};
+use crate::access::unpack::Error;
+use crate::archive::retention::scan::find_copy;
 use crate::archive::timelines::{self, Timeline};
 use crate::config::Restore;
-use crate::fetch::Error;
-use crate::identity::{self, CLUSTER, Origin};
+use crate::leader::prefix::{TIMELINE, head_if_allowed, heartbeat_name};
 use crate::manifest::Standing;
-use crate::prefix::{TIMELINE, head_if_allowed, heartbeat_name};
 use crate::recovery::full_backup::{self, FullBackup};
 use rqlite_objects::{self as objects, Bucket, Labels};
 use rqlite_store::ids::{ClusterId, RunId, TimelineId};
 
-/// A line that isn't in the record, and what its cluster began with.
-type Unrecorded = (Line, Origin);
+/// A source that isn't in the record, and what its cluster began with.
+type Unrecorded = (Source, Origin);
 
 impl Evidence {
     pub(super) async fn add_unrecorded(&mut self, bucket: &dyn Bucket, settings: &Restore) -> Result<(), Error> {
@@ -25,14 +25,16 @@ impl Evidence {
             head_if_allowed(bucket, &heartbeat_name(name)).await?.map(|found| found.labels).unwrap_or_default();
         self.has_archive = heartbeat.contains_key(TIMELINE);
         let mut origins = Vec::new();
-        for (line, origin) in self.in_manifest(name, heartbeat.get(CLUSTER)) {
-            origins.push((self.add(bucket, settings, line).await?, origin));
+        for (source, origin) in self.in_manifest(name, heartbeat.get(CLUSTER)) {
+            origins.push((self.add(bucket, settings, source).await?, origin));
         }
-        let known = self.record.lines.len();
+        let known = self.record.sources.len();
         let newest = self.record.last_named();
         // A copy may have only backups from before the recorded one.
-        let stamp =
-            newest.filter(|line| line.found.is_some() || !settings.copy).and_then(|line| line.backups.first()).cloned();
+        let stamp = newest
+            .filter(|source| source.found.is_some() || !settings.copy)
+            .and_then(|source| source.backups.first())
+            .cloned();
         for backup in full_backup::since(bucket, settings, stamp.as_deref(), !heartbeat.is_empty()).await? {
             let backup = backup.with_recorded_labels(&self.manifest);
             let origin = backup.labels.as_ref().map(identity::origin).unwrap_or_default();
@@ -40,16 +42,17 @@ impl Evidence {
         }
         // Releases before 0.4.0 show themselves only by their heartbeats and their full backups.
         let is_unknown = heartbeat.get(TIMELINE).is_some_and(|timeline| !self.has_timeline(timeline));
-        if self.version.is_none() || self.record.lines.len() > known || is_unknown {
-            let is_only_rqlite = !self.record.lines.is_empty() && self.record.lines.iter().all(full_backup::is_foreign);
+        if self.version.is_none() || self.record.sources.len() > known || is_unknown {
+            let is_only_rqlite =
+                !self.record.sources.is_empty() && self.record.sources.iter().all(full_backup::is_foreign);
             match self.in_archive(bucket, name, &heartbeat).await {
                 // rqlite needs no listings, so its accounts and its object stores may have none.
                 Err(error) if is_only_rqlite || matches!(error, Error::Store(objects::Error::Forbidden(_))) => {
                     self.hidden_archive = Some(error);
                 }
                 listed => {
-                    for (line, origin) in listed? {
-                        origins.push((self.add(bucket, settings, line).await?, origin));
+                    for (source, origin) in listed? {
+                        origins.push((self.add(bucket, settings, source).await?, origin));
                     }
                 }
             }
@@ -66,95 +69,98 @@ impl Evidence {
         Ok(())
     }
 
-    /// Notes that the cluster of the line at `at` has begun with `origin`.
+    /// Notes that the cluster of the source at `at` has begun with `origin`.
     fn descend(&mut self, at: usize, origin: &Origin) {
-        let Line { status, history: History { log, .. }, .. } = self.record.lines[at].clone();
+        let Source { status, history: History { log, .. }, .. } = self.record.sources[at].clone();
         let mut inherited = self.record.inherited(origin);
         inherited.reach.retain(|mark| mark.run != log);
-        for line in &mut self.record.lines[self.recorded..] {
-            if status == Status::Open && line.history.log == log {
-                line.history.inherited.absorb(&inherited);
+        for source in &mut self.record.sources[self.recorded..] {
+            if status == Status::Open && source.history.log == log {
+                source.history.inherited.absorb(&inherited);
             }
-            // Whatever has replaced a line has replaced its ancestors too.
-            let is_ancestor = line.timeline().is_some() && line.found.is_some() && inherited.contains(&line.uploaded());
-            if status == Status::Closed && line.status == Status::Open && is_ancestor {
-                line.status = Status::Closed;
+            // Whatever has replaced a source has replaced its ancestors too.
+            let is_ancestor =
+                source.timeline().is_some() && source.found.is_some() && inherited.contains(&source.uploaded());
+            if status == Status::Closed && source.status == Status::Open && is_ancestor {
+                source.status = Status::Closed;
             }
         }
     }
 
-    async fn add(&mut self, bucket: &dyn Bucket, settings: &Restore, mut line: Line) -> Result<usize, Error> {
-        if self.record.is_set_aside(&line.cluster) {
-            line.status = Status::SetAside;
+    async fn add(&mut self, bucket: &dyn Bucket, settings: &Restore, mut source: Source) -> Result<usize, Error> {
+        if self.record.is_set_aside(&source.cluster) {
+            source.status = Status::SetAside;
         }
-        self.record.lines.push(line);
-        let at = self.record.lines.len() - 1;
+        self.record.sources.push(source);
+        let at = self.record.sources.len() - 1;
         self.find_end(bucket, settings, at).await.map(|()| at)
     }
 
     fn has_timeline(&self, name: &str) -> bool {
-        self.record.lines.iter().filter_map(Line::timeline).any(|timeline| **timeline == *name)
+        self.record.sources.iter().filter_map(Source::timeline).any(|timeline| **timeline == *name)
     }
 
-    /// Returns the lines that only the manifest has. `owner` is the cluster that makes the full backups.
+    /// Returns the sources that only the manifest has. `owner` is the cluster that makes the full backups.
     fn in_manifest(&self, name: &str, owner: Option<&String>) -> Vec<Unrecorded> {
         let manifest = &self.manifest;
         // A cluster has got the full backups only by continuing its predecessors, or because a person has set `adopt`.
-        let settled = owner.and_then(|owner| manifest.last_of(owner)).unwrap_or(manifest.lines.len());
-        let mut lines = Vec::new();
-        for (at, listed) in manifest.lines.iter().enumerate() {
+        let settled = owner.and_then(|owner| manifest.last_of(owner)).unwrap_or(manifest.timelines.len());
+        let mut sources = Vec::new();
+        for (at, listed) in manifest.timelines.iter().enumerate() {
             let Some(cluster) = ClusterId::parse(&listed.cluster) else { continue };
             let is_former = listed.standing == Standing::Former;
             let is_last = manifest.last_of(&cluster) == Some(at);
             let status = if is_former && at < settled { Status::Closed } else { Status::Open };
-            let line = |place| Line { status, ..Line::new(cluster.clone(), place) };
+            let source = |place| Source { status, ..Source::new(cluster.clone(), place) };
             if let Some(timeline) = TimelineId::parse(&listed.timeline).filter(|id| !self.has_timeline(id)) {
-                let mut line = line(Place::Timeline(timeline.clone()));
+                let mut source = source(Place::Timeline(timeline.clone()));
                 if listed.standing == Standing::Claiming && !is_last {
-                    line.history = History::unknown(RunId::from(&timeline));
+                    source.history = History::unknown(RunId::from(&timeline));
                 }
-                lines.push((line, Origin::parse(&listed.origin)));
+                sources.push((source, Origin::parse(&listed.origin)));
             }
             if let Some(recorded) = manifest.backups.get(&*cluster)
                 && is_last
-                && self.record.lines_of(&cluster).all(|line| line.timeline().is_some())
+                && self.record.sources_of(&cluster).all(|source| source.timeline().is_some())
             {
                 let backup = FullBackup::from(recorded);
                 let is_side = backup.name.ends_with(&format!(".{cluster}")) && backup.name != name;
-                let line = line(if is_side { Place::SideBackups } else { Place::Backups });
+                let source = source(if is_side { Place::SideBackups } else { Place::Backups });
                 let reached = backup.state().map(|state| state.changed);
-                lines
-                    .push((Line { reached, backups: vec![backup.stamp(name)], ..line }, Origin::parse(&listed.origin)));
+                sources.push((
+                    Source { reached, backups: vec![backup.stamp(name)], ..source },
+                    Origin::parse(&listed.origin),
+                ));
             }
         }
-        lines
+        sources
     }
 
-    /// Adds a full backup to its line, or begins one for it. Returns the position of that line.
+    /// Adds a full backup to its source, or begins one for it. Returns the position of that source.
     fn account_for(&mut self, name: &str, backup: FullBackup) -> Option<usize> {
         let Some(labels) = &backup.labels else {
             self.hidden_backup = Some(backup);
             return None;
         };
         self.has_archive |= identity::has_archive(labels) == Some(true);
-        let lines = &self.record.lines;
-        let known = lines.iter().rposition(|line| line.place == Place::Backups && backup.belongs_to(line));
+        let sources = &self.record.sources;
+        let known = sources.iter().rposition(|source| source.place == Place::Backups && backup.belongs_to(source));
         let at = known.unwrap_or_else(|| {
-            let mut line = Line::new(backup.maker(), Place::Backups);
-            if let Some(kin) = self.record.lines_of(&line.cluster).next_back() {
-                line.history.inherited = kin.history.inherited.clone();
+            let mut source = Source::new(backup.maker(), Place::Backups);
+            if let Some(kin) = self.record.sources_of(&source.cluster).next_back() {
+                source.history.inherited = kin.history.inherited.clone();
             }
-            if self.record.is_set_aside(&line.cluster) {
-                line.status = Status::SetAside;
+            if self.record.is_set_aside(&source.cluster) {
+                source.status = Status::SetAside;
             }
             // Each backup of rqlite replaces the one before.
-            for older in self.record.lines.iter_mut().filter(|older| full_backup::is_foreign(older)) {
-                if full_backup::is_foreign(&line) {
+            for older in self.record.sources.iter_mut().filter(|older| full_backup::is_foreign(older)) {
+                if full_backup::is_foreign(&source) {
                     older.status = Status::Closed;
                 }
             }
-            self.record.lines.push(line);
-            self.record.lines.len() - 1
+            self.record.sources.push(source);
+            self.record.sources.len() - 1
         });
         self.add_backup(name, at, backup);
         Some(at)
@@ -163,7 +169,7 @@ impl Evidence {
     /// Whether another cluster has replaced the full backups beside `timeline` under release 0.1.0, which kept no copy.
     /// That release numbered no backups, and put no times into the names of base backups.
     fn was_overwritten(&self, timeline: &Timeline, origin: &Origin) -> bool {
-        let mut backups = self.record.lines.iter().filter_map(|line| self.backup_of(line)?.labels.as_ref());
+        let mut backups = self.record.sources.iter().filter_map(|source| self.backup_of(source)?.labels.as_ref());
         timeline.bases.iter().all(|base| timelines::times(&base.object.name).is_none())
             && backups.any(|labels| {
                 identity::number(labels) == 0 && identity::digest(labels).is_some_and(|it| it.sha256 != origin.sha256)
@@ -172,7 +178,7 @@ impl Evidence {
 
     /// Returns the timelines that only a listing shows. `heartbeat` are the labels of the heartbeat.
     async fn in_archive(&self, bucket: &dyn Bucket, name: &str, heartbeat: &Labels) -> Result<Vec<Unrecorded>, Error> {
-        let mut lines = Vec::new();
+        let mut sources = Vec::new();
         let mut forks = Vec::new();
         let listed = timelines::list(bucket, &timelines::root_of(name)).await?;
         for timeline in listed.iter().filter(|timeline| !self.has_timeline(&timeline.name)) {
@@ -194,19 +200,19 @@ impl Evidence {
                     &previous.name
                 });
             }
-            let mut line = Line::new(cluster, Place::Timeline(id));
+            let mut source = Source::new(cluster, Place::Timeline(id));
             let is_replaced = self.was_overwritten(timeline, &first.origin())
-                || find_copy(bucket, name, &line.cluster).await?.is_some();
-            if is_replaced && self.record.lines_of(&line.cluster).count() == 0 {
-                line.status = Status::Closed;
+                || find_copy(bucket, name, &source.cluster).await?.is_some();
+            if is_replaced && self.record.sources_of(&source.cluster).count() == 0 {
+                source.status = Status::Closed;
             }
-            lines.push((line, first.origin()));
+            sources.push((source, first.origin()));
         }
-        for (line, _) in &mut lines {
-            if let Some(id) = line.timeline().filter(|id| forks.iter().any(|fork| ***id == ***fork)) {
-                line.history = History::unknown(RunId::from(id));
+        for (source, _) in &mut sources {
+            if let Some(id) = source.timeline().filter(|id| forks.iter().any(|fork| ***id == ***fork)) {
+                source.history = History::unknown(RunId::from(id));
             }
         }
-        Ok(lines)
+        Ok(sources)
     }
 }

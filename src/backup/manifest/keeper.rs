@@ -1,6 +1,6 @@
 //! Keeps the manifest up to date while this node leads.
 //!
-//! Every update reads the newest manifest, adds everything that this leader knows about its own line, and writes the
+//! Every update reads the newest manifest, adds everything that this leader knows about its own timeline, and writes the
 //! result if it differs. The next update therefore repairs an update that was lost, and recreates a manifest that
 //! somebody has removed.
 
@@ -11,24 +11,24 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use super::{BackupRecord, KeyPeriod, Line, Manifest, Standing};
+use super::{BackupRecord, KeyPeriod, Manifest, Standing, TimelineRecord};
+use crate::access::document::{self, ATTEMPTS_MAX, Document, FORBIDDEN_PAUSE};
+use crate::access::identity::Origin;
+use crate::access::unpack;
 use crate::config;
-use crate::document::{self, ATTEMPTS_MAX, Document, FORBIDDEN_PAUSE};
-use crate::duties::{PublisherStatus, QUORUM_TIMEOUT};
-use crate::failure::Failure;
-use crate::fetch;
-use crate::identity::Origin;
+use crate::leader::pace::Pace;
+use crate::leader::prefix::Prefix;
+use crate::leader::publisher_status::{PublisherStatus, QUORUM_TIMEOUT};
+use crate::leader::round_error::RoundError;
 use crate::lineage::recorder::{Recorder, View};
 use crate::lineage::rule::Role;
-use crate::pace::Pace;
-use crate::prefix::Prefix;
 use rqlite_base::world::World;
 use rqlite_objects::{Bucket, Condition, Error, Http};
 use rqlite_store::Store;
 use rqlite_store::points::TimelineEntry;
 use rqlite_store::timeline::TimelineState;
 
-/// How often a cluster beside the current one notes that its line is in use, so that retention leaves it alone.
+/// How often a cluster beside the current one notes that its timeline is in use, so that retention leaves it alone.
 const IN_USE_INTERVAL_MS: u64 = 600_000;
 
 /// Updates the manifest; see the module documentation. Full backups and the log archive share one `Keeper`.
@@ -46,7 +46,7 @@ pub(crate) struct Keeper {
     source: tokio::sync::Mutex<Source>,
 }
 
-/// What this process knows about its own line, and writes into the manifest.
+/// What this process knows about its own timeline, and writes into the manifest.
 #[derive(Clone, Default)]
 struct Facts {
     timeline: Option<OwnTimeline>,
@@ -66,7 +66,7 @@ pub(crate) struct OwnTimeline {
     pub from: u64,
     /// The timeline before it, and the last entry that the two share. Empty if there is none.
     pub previous: TimelineEntry,
-    /// See [`Line::shares`].
+    /// See [`TimelineRecord::shares`].
     pub shares: BTreeSet<String>,
     /// The newest base backup that this process has made.
     pub base: Option<OwnBase>,
@@ -76,7 +76,7 @@ pub(crate) struct OwnTimeline {
 pub(crate) struct OwnBase {
     /// The base backup's root, relative to the timeline's directory.
     pub root: String,
-    /// See [`Line::reached`] and [`Line::segment`].
+    /// See [`TimelineRecord::reached`] and [`TimelineRecord::segment`].
     pub reached: u64,
     pub segment: u64,
 }
@@ -85,7 +85,7 @@ pub(crate) struct OwnBase {
 #[derive(Clone)]
 pub(crate) struct Known {
     pub manifest: Arc<Manifest>,
-    /// The position of this cluster's line, if it has one.
+    /// The position of this cluster's timeline, if it has one.
     pub own: Option<usize>,
     /// Whether this manifest is in the object store. Otherwise it exists only in this process's memory.
     pub is_stored: bool,
@@ -102,32 +102,32 @@ struct Source {
 
 impl OwnTimeline {
     /// Writes these facts into the manifest's entry for the timeline. `writer` names this process, which encrypts to these keys.
-    fn state(&self, line: &mut Line, writer: &str, encrypt_to: Vec<String>) {
-        line.timeline.clone_from(&self.name);
-        if line.writer.is_empty() {
-            line.writer = writer.into();
+    fn state(&self, recorded: &mut TimelineRecord, writer: &str, encrypt_to: Vec<String>) {
+        recorded.timeline.clone_from(&self.name);
+        if recorded.writer.is_empty() {
+            recorded.writer = writer.into();
         }
-        line.is_managed |= self.from == 0;
-        line.shares.extend(self.shares.iter().cloned());
+        recorded.is_managed |= self.from == 0;
+        recorded.shares.extend(self.shares.iter().cloned());
         if let Some(OwnBase { root, reached, segment }) = &self.base {
-            line.roots.insert(root.clone());
-            line.reached = line.reached.max(*reached);
-            line.segment = line.segment.max(*segment);
+            recorded.roots.insert(root.clone());
+            recorded.reached = recorded.reached.max(*reached);
+            recorded.segment = recorded.segment.max(*segment);
         }
 
-        if line.keys.last().map_or(&[][..], |last| &last.encrypt_to) != encrypt_to {
+        if recorded.keys.last().map_or(&[][..], |last| &last.encrypt_to) != encrypt_to {
             // If the last key period doesn't begin before this process's first entry, another leader with other keys
             // has written in between. The new period then begins after what the timeline has reached.
-            let is_first = line.keys.last().is_none_or(|last| last.from < self.from);
-            let from = if is_first { self.from } else { line.reached + 1 };
-            line.keys.push(KeyPeriod { from, encrypt_to });
+            let is_first = recorded.keys.last().is_none_or(|last| last.from < self.from);
+            let from = if is_first { self.from } else { recorded.reached + 1 };
+            recorded.keys.push(KeyPeriod { from, encrypt_to });
         }
     }
 }
 
 impl Known {
-    pub(crate) fn line(&self) -> Option<&Line> {
-        self.own.map(|own| &self.manifest.lines[own])
+    pub(crate) fn timeline(&self) -> Option<&TimelineRecord> {
+        self.own.map(|own| &self.manifest.timelines[own])
     }
 }
 
@@ -223,31 +223,31 @@ impl Keeper {
     }
 
     /// Returns the newest manifest, without writing one.
-    pub(crate) async fn read(&self) -> Result<Known, Failure> {
+    pub(crate) async fn read(&self) -> Result<Known, RoundError> {
         let mut source = self.source.lock().await;
         let (condition, view) = Box::pin(self.refresh(&*self.settings.location.open(&self.http)?, &mut source)).await?;
         self.confirm_leadership().await?;
         let manifest = source.manifest.clone().unwrap_or_default();
         let mut facts = self.facts.lock();
-        let own = self.own_line(&manifest, &facts, &view.leader.cluster);
+        let own = self.own_timeline(&manifest, &facts, &view.leader.cluster);
         let known = Known { own, manifest: Arc::new(manifest), is_stored: condition.is_some() };
         facts.known = Some(known.clone());
         Ok(known)
     }
 
     /// Updates the manifest, and also applies `edit` to it. Succeeds only if this node still leads.
-    pub(crate) async fn update(&self, edit: &(dyn Fn(&mut Manifest) + Sync)) -> Result<Known, Failure> {
+    pub(crate) async fn update(&self, edit: &(dyn Fn(&mut Manifest) + Sync)) -> Result<Known, RoundError> {
         let known = self.write_if_changed(edit).await?;
         self.confirm_leadership().await.map(|()| known)
     }
 
     /// Waits for a quorum only before a write, because the log archive may be waiting for its turn meanwhile.
-    async fn write_if_changed(&self, edit: &(dyn Fn(&mut Manifest) + Sync)) -> Result<Known, Failure> {
+    async fn write_if_changed(&self, edit: &(dyn Fn(&mut Manifest) + Sync)) -> Result<Known, RoundError> {
         let mut source = self.source.lock().await;
         let mut updated = Err(Error::Changed.into());
         for _ in 0..ATTEMPTS_MAX {
             updated = Box::pin(self.attempt(&mut source, edit)).await;
-            if !matches!(updated, Err(Failure::Store(Error::Changed))) {
+            if !matches!(updated, Err(RoundError::Store(Error::Changed))) {
                 break;
             }
         }
@@ -258,7 +258,7 @@ impl Keeper {
                 facts.error = None;
             }
             // This node doesn't lead any more.
-            Err(Failure::Node(_)) => {}
+            Err(RoundError::Node(_)) => {}
             Err(failure) => {
                 let text = format!("cannot update {}: {failure}", Manifest::name(self.settings.location.name()));
                 if self.facts.lock().error.replace(text.clone()).is_none() {
@@ -269,7 +269,7 @@ impl Keeper {
         updated
     }
 
-    async fn attempt(&self, source: &mut Source, edit: &(dyn Fn(&mut Manifest) + Sync)) -> Result<Known, Failure> {
+    async fn attempt(&self, source: &mut Source, edit: &(dyn Fn(&mut Manifest) + Sync)) -> Result<Known, RoundError> {
         let location = &self.settings.location;
         let bucket = location.open(&self.http)?;
         let (condition, view) = self.refresh(&*bucket, source).await?;
@@ -283,7 +283,7 @@ impl Keeper {
         let differs = manifest != before || source.version.is_none();
         if let Some(condition) = condition
             && differs
-            && !manifest.lines.is_empty()
+            && !manifest.timelines.is_empty()
         {
             self.confirm_leadership().await?;
             let is_new = condition == Condition::Absent;
@@ -298,7 +298,7 @@ impl Keeper {
             }
         }
         source.manifest = Some(manifest.clone());
-        let own = self.own_line(&manifest, &facts, &view.leader.cluster);
+        let own = self.own_timeline(&manifest, &facts, &view.leader.cluster);
         let mut now = self.facts.lock();
         if let Some(timeline) = &mut now.timeline
             && own.is_some()
@@ -320,7 +320,7 @@ impl Keeper {
         &self,
         bucket: &dyn Bucket,
         source: &mut Source,
-    ) -> Result<(Option<Condition>, Arc<View>), Failure> {
+    ) -> Result<(Option<Condition>, Arc<View>), RoundError> {
         let before = source.version.clone();
         let condition = self.fetch(bucket, source).await?;
         if before.is_some() && before != source.version {
@@ -337,11 +337,11 @@ impl Keeper {
 
     /// Called after the manifest was read. A deposed leader's write therefore either comes before its successor's write, or
     /// fails its condition.
-    async fn confirm_leadership(&self) -> Result<(), Failure> {
+    async fn confirm_leadership(&self) -> Result<(), RoundError> {
         Ok(self.store.archive().archive_progress(QUORUM_TIMEOUT).await.map(drop)?)
     }
 
-    async fn fetch(&self, bucket: &dyn Bucket, source: &mut Source) -> Result<Option<Condition>, Failure> {
+    async fn fetch(&self, bucket: &dyn Bucket, source: &mut Source) -> Result<Option<Condition>, RoundError> {
         let is_forbidden = source.forbidden_at.is_some_and(|at| at.elapsed() < FORBIDDEN_PAUSE);
         let capabilities = self.health.lock().capabilities;
         if is_forbidden
@@ -351,7 +351,7 @@ impl Keeper {
             source.manifest.get_or_insert_default();
             return Ok(None);
         }
-        // A manifest that existed only in memory lacks the lines of other clusters, so it is discarded.
+        // A manifest that existed only in memory lacks the timelines of other clusters, so it is discarded.
         source.manifest.take_if(|manifest| manifest.location.is_empty() && source.version.is_none());
         let name = self.settings.location.name();
         let found = match bucket.head(&Manifest::name(name)).await {
@@ -377,7 +377,7 @@ impl Keeper {
                     source.version = Some(stored.version);
                 }
                 Ok(None) => condition = Condition::Absent,
-                Err(error @ (fetch::Error::Damaged(_) | fetch::Error::Store(Error::Cold(_)))) => {
+                Err(error @ (unpack::Error::Damaged(_) | unpack::Error::Store(Error::Cold(_)))) => {
                     // The manifest may belong to another cluster that uses other keys. Only the owner of the prefix
                     // replaces it.
                     if !self.prefix.is_held() {
@@ -409,7 +409,7 @@ impl Keeper {
         facts.timeline.as_ref().filter(|timeline| timeline.name == current || is_beginning(timeline))
     }
 
-    fn own_line(&self, manifest: &Manifest, facts: &Facts, cluster: &str) -> Option<usize> {
+    fn own_timeline(&self, manifest: &Manifest, facts: &Facts, cluster: &str) -> Option<usize> {
         let verified = self.verified(facts).and_then(|timeline| manifest.position(cluster, &timeline.name));
         verified.or_else(|| manifest.last_of(cluster))
     }
@@ -423,35 +423,36 @@ impl Keeper {
         if timeline.is_none() && facts.backup.is_none() {
             return;
         }
-        let without_archive = last.filter(|last| manifest.lines[*last].timeline.is_empty());
+        let without_archive = last.filter(|last| manifest.timelines[*last].timeline.is_empty());
         let own = found.or(without_archive).unwrap_or_else(|| {
-            manifest.lines.push(Line { cluster: cluster.into(), ..Line::default() });
-            manifest.lines.len() - 1
+            manifest.timelines.push(TimelineRecord { cluster: cluster.into(), ..TimelineRecord::default() });
+            manifest.timelines.len() - 1
         });
-        let line = &mut manifest.lines[own];
-        if line.writer.is_empty() {
+        let recorded = &mut manifest.timelines[own];
+        if recorded.writer.is_empty() {
             let Origin { sha256, end, .. } = leader.origin.clone();
             let end = timeline.and_then(|timeline| timeline.previous.known()).or(end);
-            line.origin = Origin { sha256, end, ..Origin::default() }.to_string();
-            line.is_managed |= line.timeline.is_empty() && timeline.is_none();
+            recorded.origin = Origin { sha256, end, ..Origin::default() }.to_string();
+            recorded.is_managed |= recorded.timeline.is_empty() && timeline.is_none();
         }
         if let Some(timeline) = timeline {
-            timeline.state(line, &self.store.members().identity().hello().run, self.settings.location.encrypt_to());
+            timeline.state(recorded, &self.store.members().identity().hello().run, self.settings.location.encrypt_to());
         }
         if let Some(backup) = &facts.backup {
             manifest.record_backup(cluster, backup);
         }
         // Of two clusters with the same writes, only one may call itself current, or they would take turns for ever.
         let now_ms = self.world.clock.now().as_millis();
-        let has_equal = record.open().any(|line| *line.cluster != *cluster && line.uploaded().contains(&leader.writes));
+        let has_equal =
+            record.open().any(|source| *source.cluster != *cluster && source.uploaded().contains(&leader.writes));
         if leader.role == Role::Current && (self.prefix.is_held() || !has_equal) {
             return manifest.settle(own, &leader.writes, record, now_ms);
         }
-        let line = &mut manifest.lines[own];
-        if line.standing != Standing::Current && leader.role == Role::Conflict {
-            line.standing = Standing::Claiming;
-        } else if line.standing != Standing::Current && now_ms.abs_diff(line.ended_ms) >= IN_USE_INTERVAL_MS {
-            line.ended_ms = now_ms;
+        let recorded = &mut manifest.timelines[own];
+        if recorded.standing != Standing::Current && leader.role == Role::Conflict {
+            recorded.standing = Standing::Claiming;
+        } else if recorded.standing != Standing::Current && now_ms.abs_diff(recorded.ended_ms) >= IN_USE_INTERVAL_MS {
+            recorded.ended_ms = now_ms;
         }
     }
 }
@@ -467,20 +468,20 @@ mod tests {
 
     #[test]
     fn a_late_update_of_an_earlier_leader_takes_nothing_back() {
-        let mut line = Line::default();
-        own(11, 20).state(&mut line, "later", Vec::new());
-        assert!(!line.is_managed, "only a timeline that is recorded from its beginning may be removed");
-        own(0, 10).state(&mut line, "earlier", Vec::new());
-        assert_eq!((line.reached, line.segment, line.roots.len(), line.is_managed), (20, 20, 2, true));
+        let mut recorded = TimelineRecord::default();
+        own(11, 20).state(&mut recorded, "later", Vec::new());
+        assert!(!recorded.is_managed, "only a timeline that is recorded from its beginning may be removed");
+        own(0, 10).state(&mut recorded, "earlier", Vec::new());
+        assert_eq!((recorded.reached, recorded.segment, recorded.roots.len(), recorded.is_managed), (20, 20, 2, true));
     }
 
     #[test]
     fn leaders_with_different_keys_begin_a_period_at_each_turn() {
-        let mut line = Line::default();
+        let mut recorded = TimelineRecord::default();
         for (from, reached, key) in [(0, 10, "a"), (0, 12, "a"), (15, 20, "b"), (0, 12, "a")] {
-            own(from, reached).state(&mut line, "writer", vec![key.into()]);
+            own(from, reached).state(&mut recorded, "writer", vec![key.into()]);
         }
-        let periods = line.keys.iter().map(|period| (period.from, &*period.encrypt_to[0]));
+        let periods = recorded.keys.iter().map(|period| (period.from, &*period.encrypt_to[0]));
         assert_eq!(Vec::from_iter(periods), [(0, "a"), (15, "b"), (21, "a")]);
     }
 }

@@ -3,14 +3,15 @@
 use futures::TryStreamExt;
 use sha2::{Digest, Sha256};
 
-use crate::catalogue::Catalogue;
+use super::restore_error::RestoreError;
+use crate::access::document;
+use crate::access::embedded;
+use crate::access::identity;
 use crate::config::Restore;
-use crate::document;
-use crate::error::RestoreError;
+use crate::full::catalogue::Catalogue;
 use crate::lineage::history::Writes;
-use crate::lineage::record::{Line, Place, Record};
+use crate::lineage::record::{Place, Record, Source};
 use crate::manifest::{BackupRecord, Manifest};
-use crate::{embedded, identity};
 use rqlite_objects::{Bucket, Error, Labels, Location, ObjectInfo, TIME_DIGITS, has_time, split};
 use rqlite_store::backup::DatabaseState;
 use rqlite_store::ids::{ClusterId, RunId};
@@ -75,13 +76,13 @@ impl FullBackup {
         Writes::up_to(&self.marks())
     }
 
-    /// Whether the history of `line` has led to this backup, as far as that is recorded.
-    pub(crate) fn belongs_to(&self, line: &Line) -> bool {
-        let (recorded, own) = (line.history.at(self.entry()), self.writes());
-        let last_run = line.history.runs.iter().rfind(|run| recorded.of_run(&run.id).is_some());
+    /// Whether the history of `source` has led to this backup, as far as that is recorded.
+    pub(crate) fn belongs_to(&self, source: &Source) -> bool {
+        let (recorded, own) = (source.history.at(self.entry()), self.writes());
+        let last_run = source.history.runs.iter().rfind(|run| recorded.of_run(&run.id).is_some());
         let has_run = last_run.is_none_or(|run| own.of_run(&run.id).is_some());
-        let is_explained = line.writer.is_empty() || recorded.contains(&own) && has_run;
-        self.labels.is_some() && self.maker() == line.cluster && is_explained
+        let is_explained = source.writer.is_empty() || recorded.contains(&own) && has_run;
+        self.labels.is_some() && self.maker() == source.cluster && is_explained
     }
 
     /// Returns the digits of the time in its name, if it has any that the settings' `name` lacks.
@@ -103,9 +104,9 @@ impl FullBackup {
     }
 }
 
-/// Whether rqlite or another program has made the backups of `line`.
-pub(crate) fn is_foreign(line: &Line) -> bool {
-    line.cluster.starts_with(FOREIGN)
+/// Whether rqlite or another program has made the backups of `source`.
+pub(crate) fn is_foreign(source: &Source) -> bool {
+    source.cluster.starts_with(FOREIGN)
 }
 
 /// Returns `name` with the digits of a time in it, if `stamp` has any.
@@ -115,10 +116,10 @@ pub(crate) fn stamped(name: &str, stamp: &str) -> String {
     if digits.is_empty() { name.into() } else { format!("{directory}{digits}_{last}") }
 }
 
-/// Returns the name of a backup of `line`, if the settings say `name`.
-pub(crate) fn name_in(name: &str, line: &Line, stamp: &str) -> String {
+/// Returns the name of a backup of `source`, if the settings say `name`.
+pub(crate) fn name_in(name: &str, source: &Source, stamp: &str) -> String {
     let name = stamped(name, stamp);
-    if line.place == Place::SideBackups { format!("{name}.{}", line.cluster) } else { name }
+    if source.place == Place::SideBackups { format!("{name}.{}", source.cluster) } else { name }
 }
 
 /// Returns the backups that may have been made since the last recorded one, which has `stamp`. `was_used` says that one of
@@ -227,8 +228,9 @@ async fn timed(
         Err(error) if error.affects_one_object() => None,
         read => read?,
     };
-    for line in record.iter().flat_map(|record| record.content.open()).filter(|line| line.place == Place::Backups) {
-        for stamp in line.backups.iter().filter(|stamp| !stamp.is_empty()) {
+    for source in record.iter().flat_map(|record| record.content.open()).filter(|source| source.place == Place::Backups)
+    {
+        for stamp in source.backups.iter().filter(|stamp| !stamp.is_empty()) {
             let found = head(bucket, &stamped(location.name(), stamp)).await?;
             if let Some(FullBackup { name, labels: Some(labels), .. }) = found {
                 catalogue.add(name, &labels);

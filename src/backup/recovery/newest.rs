@@ -1,17 +1,17 @@
 //! Turns the verdict of the [rule](crate::lineage) into the objects that a recovery reads, or into its refusal.
 
 use super::full_backup::{self, FullBackup};
-use super::tail::TimelineEnd;
+use super::restore_error::RestoreError;
+use super::target::RecoverySource;
+use crate::access::document::Document;
+use crate::access::identity::{self, Origin};
 use crate::archive::timelines;
+use crate::archive::view::tail::TimelineEnd;
 use crate::config::Restore;
-use crate::document::Document;
-use crate::error::RestoreError;
-use crate::identity::{self, Origin};
 use crate::lineage::evidence::Evidence;
 use crate::lineage::history::Writes;
-use crate::lineage::record::{Line, Record, Status};
+use crate::lineage::record::{Record, Source, Status};
 use crate::lineage::rule::{Verdict, decide};
-use crate::target::RecoverySource;
 use rqlite_objects::Bucket;
 use rqlite_store::points::TimelineEntry;
 
@@ -40,65 +40,66 @@ impl Newest {
         let mut evidence = Evidence::gather(bucket, settings).await?;
         let mut warnings = evidence.doubts(settings)?;
         if settings.copy {
-            if let Verdict::Incomplete(line) = evidence.verdict(settings) {
+            if let Verdict::Incomplete(source) = evidence.verdict(settings) {
                 warnings.push(format!(
                     "this copy of the store is incomplete: {}; copy it again",
-                    evidence.loss(name, line)
+                    evidence.loss(name, source)
                 ));
             }
-            for line in &mut evidence.record.lines {
-                line.reached = line.reached.min(line.found.as_ref().map(|found| found.last));
+            for source in &mut evidence.record.sources {
+                source.reached = source.reached.min(source.found.as_ref().map(|found| found.last));
             }
         }
         let record = &evidence.record;
-        let line = match evidence.verdict(settings) {
-            Verdict::Take(line) => line,
-            Verdict::Ask(lines) => return Err(RestoreError::Undecided(evidence.question(bucket, &lines).await)),
-            Verdict::Incomplete(line) => {
+        let source = match evidence.verdict(settings) {
+            Verdict::Take(source) => source,
+            Verdict::Ask(sources) => return Err(RestoreError::Undecided(evidence.question(bucket, &sources).await)),
+            Verdict::Incomplete(source) => {
                 let advice =
                     "If this is a copy of the store that was made while the cluster wrote, \"copy\": true accepts it";
-                return Err(RestoreError::damaged(format!("{}. {advice}", evidence.loss(name, line))));
+                return Err(RestoreError::damaged(format!("{}. {advice}", evidence.loss(name, source))));
             }
-            Verdict::Empty if !is_chosen && record.lines.iter().any(|line| line.reached.is_some()) => {
+            Verdict::Empty if !is_chosen && record.sources.iter().any(|source| source.reached.is_some()) => {
                 let why = "the cluster that was promoted has uploaded nothing; choose an earlier state with \"at\"";
                 return Err(RestoreError::Ambiguous(why.into()));
             }
             Verdict::Empty => return Ok(Self { backup: evidence.hidden_backup, warnings, ..Self::default() }),
         };
-        let mut newest = Self::of(&evidence, line, warnings);
+        let mut newest = Self::of(&evidence, source, warnings);
         if is_chosen {
-            if let Some(successor) = record.successor(line) {
+            if let Some(successor) = record.successor(source) {
                 return Err(RestoreError::Undecided(format!(
                     "\"cluster\": \"{}\" is stale, because cluster {} has followed that one. Remove the setting to get the \
                      newest state. The older one is\n  {}",
-                    line.cluster,
+                    source.cluster,
                     successor.cluster,
-                    evidence.describe(bucket, line, &[successor.uploaded()], true).await
+                    evidence.describe(bucket, source, &[successor.uploaded()], true).await
                 )));
             }
-            newest.origin.chosen = Some(line.cluster.clone());
-            newest.origin.passed_over = record.beyond(&newest.writes).iter().map(|line| line.cluster.clone()).collect();
+            newest.origin.chosen = Some(source.cluster.clone());
+            newest.origin.passed_over =
+                record.beyond(&newest.writes).iter().map(|source| source.cluster.clone()).collect();
         }
         Ok(newest)
     }
 
-    /// Returns the state of `line`, which the rule has chosen.
-    fn of(evidence: &Evidence, line: &Line, mut warnings: Vec<String>) -> Self {
-        let writes = line.restorable().expect("the rule takes only a line that has objects");
-        let is_timeline = line.timeline().is_some();
+    /// Returns the state of `source`, which the rule has chosen.
+    fn of(evidence: &Evidence, source: &Source, mut warnings: Vec<String>) -> Self {
+        let writes = source.restorable().expect("the rule takes only a source that has objects");
+        let is_timeline = source.timeline().is_some();
         // A successor that no client has written to may have only one of the two sources yet.
-        let others = evidence.record.lines.iter().filter(|other| {
-            let is_kin = other.cluster == line.cluster || other.uploaded().contains(&writes);
+        let others = evidence.record.sources.iter().filter(|other| {
+            let is_kin = other.cluster == source.cluster || other.uploaded().contains(&writes);
             is_kin
                 && other.timeline().is_some() != is_timeline
                 && other.found.is_some()
                 && writes.contains(&other.uploaded())
         });
-        let other = others.max_by_key(|other| (other.cluster == line.cluster, other.reached));
-        let are_equal = other.and_then(Line::restorable).is_some_and(|other| other.contains(&line.uploaded()));
-        let both = || [line].into_iter().chain(other);
-        let backup = both().find_map(|line| evidence.backup_of(line)).cloned();
-        let tail = both().find_map(|line| evidence.tail_of(line)).cloned();
+        let other = others.max_by_key(|other| (other.cluster == source.cluster, other.reached));
+        let are_equal = other.and_then(Source::restorable).is_some_and(|other| other.contains(&source.uploaded()));
+        let both = || [source].into_iter().chain(other);
+        let backup = both().find_map(|source| evidence.backup_of(source)).cloned();
+        let tail = both().find_map(|source| evidence.tail_of(source)).cloned();
         // The unreadable segment begins before the last entry of the full backup, so it probably has no later writes.
         if let (Some(backup), Some(TimelineEnd { last: Err(why), written, .. }), false) = (&backup, &tail, is_timeline)
             && backup.labels.as_ref().and_then(identity::time).unwrap_or_default() < *written
@@ -108,25 +109,29 @@ impl Newest {
         let origin = Origin {
             sha256: backup.as_ref().and_then(FullBackup::sha256).unwrap_or_default(),
             end: tail.as_ref().map(|tail| TimelineEntry { timeline: tail.timeline.name.clone(), index: tail.end() }),
-            marks: line.marks(),
+            marks: source.marks(),
             ..Origin::default()
         };
         // A full backup needs no replay.
         let is_readable = tail.as_ref().is_some_and(|tail| tail.last.is_ok());
-        let has_same = are_equal && is_readable && other.is_some_and(|other| other.cluster == line.cluster);
-        let source = if is_timeline && !has_same { RecoverySource::Archive } else { RecoverySource::Backup };
-        Self { backup, tail, source, are_equal, writes, origin, warnings }
+        let has_same = are_equal && is_readable && other.is_some_and(|other| other.cluster == source.cluster);
+        let kind = if is_timeline && !has_same { RecoverySource::Archive } else { RecoverySource::Backup };
+        Self { backup, tail, source: kind, are_equal, writes, origin, warnings }
     }
 }
 
 impl Evidence {
-    /// Applies the rule to the lines among which the `settings` let a recovery choose.
+    /// Applies the rule to the sources among which the `settings` let a recovery choose.
     pub(crate) fn verdict(&self, settings: &Restore) -> Verdict<'_> {
         if settings.cluster.is_empty() {
             return decide(self.record.open());
         }
         let is_set_aside = self.record.is_set_aside(&settings.cluster);
-        decide(self.record.lines_of(&settings.cluster).filter(|line| is_set_aside || line.status != Status::SetAside))
+        decide(
+            self.record
+                .sources_of(&settings.cluster)
+                .filter(|source| is_set_aside || source.status != Status::SetAside),
+        )
     }
 
     /// Returns warnings about what the account can't see. Fails if that is known to have later writes.
@@ -139,7 +144,7 @@ impl Evidence {
                     "{why}. It has later writes than the full backup; to do without them, set \"at\": \"backup\""
                 )));
             }
-            let backups = self.record.lines.iter().filter_map(|line| self.backup_of(line)?.labels.as_ref());
+            let backups = self.record.sources.iter().filter_map(|source| self.backup_of(source)?.labels.as_ref());
             if backups
                 .into_iter()
                 .any(|labels| identity::state(labels).is_some() && identity::has_archive(labels).is_none())
@@ -158,7 +163,7 @@ impl Evidence {
             warnings.push(format!("{why}; without it, the newest state is inferred from the other objects"));
         }
         if let Some(FullBackup { name, .. }) = &self.hidden_backup
-            && self.record.open().any(|line| line.found.is_some())
+            && self.record.open().any(|source| source.found.is_some())
         {
             let why = format!("the account may not read {name}, which may be newer than the rest of the store");
             if !self.has_archive {
@@ -169,14 +174,14 @@ impl Evidence {
         Ok(warnings)
     }
 
-    /// Says which objects of `line` are missing. `name` is that of the settings.
-    fn loss(&self, name: &str, line: &Line) -> String {
-        let Some(timeline) = line.timeline() else {
-            let newest = full_backup::name_in(name, line, line.backups.first().map_or("", |stamp| stamp));
+    /// Says which objects of `source` are missing. `name` is that of the settings.
+    fn loss(&self, name: &str, source: &Source) -> String {
+        let Some(timeline) = source.timeline() else {
+            let newest = full_backup::name_in(name, source, source.backups.first().map_or("", |stamp| stamp));
             return format!("the newest full backup, {newest}, is missing");
         };
-        let directory = format!("{}{}/{timeline}/", timelines::root_of(name), line.cluster);
-        match self.tail_of(line) {
+        let directory = format!("{}{}/{timeline}/", timelines::root_of(name), source.cluster);
+        match self.tail_of(source) {
             Some(tail) if tail.timeline.bases.is_empty() => timelines::no_base(&directory),
             Some(tail) => timelines::missing(&directory, tail.end() + 1),
             None => format!("the log archive in {directory}, which has the newest writes, is missing"),

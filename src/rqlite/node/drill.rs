@@ -29,8 +29,8 @@ use hyper_util::rt::TokioIo;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
+use crate::backup::auto_restore;
 use crate::backup::recovery::{self, Recovered, RecoverySource, Target};
-use crate::backup::restore;
 use crate::backup::{Auto, Cause, config};
 use crate::config::{Outcome, parse};
 use crate::db::check::{CheckError, check};
@@ -179,9 +179,9 @@ impl Drill<'_> {
 }
 
 /// Describes a failed restore for the report, without rqlite's words about `-auto-restore`.
-fn describe_failure(error: &restore::Error) -> String {
+fn describe_failure(error: &auto_restore::Error) -> String {
     match error {
-        restore::Error::Download(cause) => cause.to_string(),
+        auto_restore::Error::Download(cause) => cause.to_string(),
         error => error.to_string(),
     }
 }

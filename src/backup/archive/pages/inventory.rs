@@ -8,8 +8,8 @@ use futures::future::join_all;
 
 use super::download::PagedBase;
 use super::root::{Object, ObjectId};
+use crate::access::unpack::Error;
 use crate::archive::timelines::{self, Indexed};
-use crate::fetch::Error;
 use rqlite_objects::{Bucket, ListedObject};
 
 /// Number of roots that are read at the same time.

@@ -16,9 +16,9 @@ use super::map::NewPath;
 use super::*;
 use crate::archive::retention::collector::{Collector, Pass};
 use crate::archive::retention::policy::{Agent, Policy};
-use crate::archive::tiers::Tiers;
+use crate::archive::retention::tiers::Tiers;
 use crate::archive::timelines::{self, Indexed, Timeline};
-use crate::manifest::{Line, Manifest, Standing};
+use crate::manifest::{Manifest, Standing, TimelineRecord};
 use rqlite_base::world::{Chaos, Lane, World, runtime};
 use rqlite_db::image::Image;
 use rqlite_db::page_set::PageSet;
@@ -190,9 +190,13 @@ impl Site {
     }
 
     async fn pass(&self, collector: &mut Collector, keep: Duration, tiers: Tiers, removes: bool) -> Result<(), Error> {
-        let line =
-            Line { cluster: "cluster".into(), timeline: "line".into(), standing: Standing::Current, ..Line::default() };
-        let manifest = &Manifest { lines: vec![line], ..Manifest::default() };
+        let recorded = TimelineRecord {
+            cluster: "cluster".into(),
+            timeline: "line".into(),
+            standing: Standing::Current,
+            ..TimelineRecord::default()
+        };
+        let manifest = &Manifest { timelines: vec![recorded], ..Manifest::default() };
         let bucket = &self.bucket;
         let now = self.world.clock.now();
         let plain = &**bucket;

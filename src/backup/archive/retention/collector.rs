@@ -12,11 +12,11 @@ use tokio::time::Instant;
 
 use super::plan::{Fate, Plan};
 use super::policy::{Agent, Care, Policy};
+use crate::access::unpack::Error;
 use crate::archive::timelines::{self, Indexed, Timeline};
 use crate::archive::view::Presence;
 use crate::archive::view::survey::{Attempt, Root, Shelf, Survey, Surveyed};
-use crate::fetch::Error;
-use crate::manifest::{Line, Manifest, Standing};
+use crate::manifest::{Manifest, Standing, TimelineRecord};
 use rqlite_objects::{self as objects, Bucket, Condition, Labels, put, remove_unless_locked};
 
 /// If the object store refuses the writes of this many passes in a row, the failure isn't considered temporary.
@@ -51,7 +51,7 @@ pub(crate) struct Pass<'a> {
 #[derive(Default)]
 pub(crate) struct Copied {
     /// The manifest's entry for each timeline, before and after the pass.
-    entries: Vec<[Line; 2]>,
+    entries: Vec<[TimelineRecord; 2]>,
     pub copies: BTreeSet<String>,
     /// Why a root could not be moved.
     pub failure: Option<Error>,
@@ -77,7 +77,7 @@ impl Copied {
     pub(crate) fn record(&self, manifest: &mut Manifest) {
         for [before, after] in &self.entries {
             let Some(at) = manifest.position(&before.cluster, &before.timeline) else { continue };
-            let Line { roots, named, .. } = &mut manifest.lines[at];
+            let TimelineRecord { roots, named, .. } = &mut manifest.timelines[at];
             named.clone_from(&after.named);
             // Roots that were recorded since the survey stay.
             roots.retain(|root| !before.roots.contains(root));
@@ -93,9 +93,9 @@ impl Removed {
 
     /// Lets the `manifest` forget the timelines that are gone, unless their clusters have come back meanwhile.
     pub(crate) fn record(&self, manifest: &mut Manifest, archive: &str) {
-        manifest.lines.retain(|line| {
-            matches!(line.standing, Standing::Current | Standing::Claiming)
-                || !self.of(&line.directory(archive)).is_gone
+        manifest.timelines.retain(|recorded| {
+            matches!(recorded.standing, Standing::Current | Standing::Claiming)
+                || !self.of(&recorded.directory(archive)).is_gone
         });
     }
 
@@ -115,9 +115,9 @@ impl Removed {
 
 impl Pass<'_> {
     /// Returns the timelines that the pass may change, and those that may share pages with them.
-    fn concerned(&self) -> Vec<&Line> {
-        let all = &self.manifest.lines;
-        let is_concerned = |one: &&Line| {
+    fn concerned(&self) -> Vec<&TimelineRecord> {
+        let all = &self.manifest.timelines;
+        let is_concerned = |one: &&TimelineRecord| {
             matches!(self.policy.agent, Agent::Prune { .. })
                 || self.policy.agent.care(&one.directory(self.archive), Some(one)) != Care::Untouched
                 || !one.shares.is_empty()
@@ -156,7 +156,11 @@ impl Collector {
             let indexes = timeline.roots.iter().filter(|root| root.exists()).map(|root| root.index);
             let named = indexes
                 .filter(|index| pass.policy.names.has(&timeline.directory, *index) || before.named.contains(index));
-            let after = Line { roots: roots.map(relative).collect(), named: named.collect(), ..Line::default() };
+            let after = TimelineRecord {
+                roots: roots.map(relative).collect(),
+                named: named.collect(),
+                ..TimelineRecord::default()
+            };
             copied.entries.push([before.clone(), after]);
         }
         Ok(copied)
@@ -294,7 +298,7 @@ impl Collector {
     async fn list_pages(&mut self, pass: &Pass<'_>) -> Result<(), Error> {
         if let Agent::Leader { own, tends_others } = &pass.policy.agent {
             let within = if *tends_others { pass.archive } else { objects::split(&own[..own.len() - 1]).0 };
-            self.survey.find_abandoned(&**pass.bucket, pass.archive, within, &pass.manifest.lines).await?;
+            self.survey.find_abandoned(&**pass.bucket, pass.archive, within, &pass.manifest.timelines).await?;
         }
         for timeline in &mut self.survey.timelines {
             if pass.policy.agent.care(&timeline.directory, timeline.recorded.as_ref()) != Care::Untouched {

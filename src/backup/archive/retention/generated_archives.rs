@@ -10,12 +10,12 @@ use tokio::time::Instant;
 
 use super::plan::{Fate, Plan};
 use super::policy::{Agent, Policy};
+use super::tiers::Tiers;
 use crate::archive::names::{NamedBases, NamedPoint};
 use crate::archive::pages::{Object, ObjectId};
-use crate::archive::tiers::Tiers;
 use crate::archive::view::Presence;
 use crate::archive::view::survey::{Attempt, Root, Shelf, Survey, Surveyed};
-use crate::manifest::{Line, Standing};
+use crate::manifest::{Standing, TimelineRecord};
 use rqlite_base::world::UnixTime;
 use rqlite_objects::ListedObject;
 
@@ -80,14 +80,14 @@ impl Archive {
             (recorded.standing, recorded.ended_ms, *end_seen_at) =
                 (Standing::Former, self.policy.now.as_millis(), self.policy.instant);
         }
-        let shares = timelines.iter().flat_map(|timeline| &timeline.recorded).map(Line::path).collect();
-        let recorded = Line {
+        let shares = timelines.iter().flat_map(|timeline| &timeline.recorded).map(TimelineRecord::path).collect();
+        let recorded = TimelineRecord {
             cluster: timelines.len().to_string(),
             timeline: "t".into(),
             standing: Standing::Current,
             is_managed: true,
             shares,
-            ..Line::default()
+            ..TimelineRecord::default()
         };
         let own = recorded.directory("h/");
         timelines.push(Surveyed { recorded: Some(recorded), pages: Some(BTreeMap::new()), ..Surveyed::new(&own) });

@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::archive::expiry::{Age, End, first_kept, has_ended_before};
+use super::expiry::{Age, End, first_kept, has_ended_before};
+use super::tiers::{Dated, Tiers};
 use crate::archive::names::NamedBases;
-use crate::archive::recovery_point::CLOCK_SKEW_MAX;
-use crate::archive::tiers::{Dated, Tiers};
+use crate::archive::restoring::recovery_point::CLOCK_SKEW_MAX;
 use crate::archive::timelines::{self, BaseTimes};
 use crate::archive::view::survey::{Root, Shelf, Survey, Surveyed};
-use crate::manifest::{Line, Standing};
+use crate::manifest::{Standing, TimelineRecord};
 use rqlite_base::world::UnixTime;
 
 /// The grace period: how long a retired root stays, unless `keep` is shorter. An object that no root has ever referred to
@@ -73,12 +73,12 @@ impl Wanted {
 }
 
 impl Agent {
-    pub(crate) fn care(&self, directory: &str, recorded: Option<&Line>) -> Care {
+    pub(crate) fn care(&self, directory: &str, recorded: Option<&TimelineRecord>) -> Care {
         match (self, recorded) {
             (Self::Prune { ended }, _) if ended.contains(directory) => Care::Pruned,
             (Self::Leader { own, .. }, _) if own == directory => Care::Own,
             (Self::Leader { .. }, None) => Care::Abandoned,
-            (Self::Leader { tends_others: true, .. }, Some(Line { is_managed: true, standing, .. })) => {
+            (Self::Leader { tends_others: true, .. }, Some(TimelineRecord { is_managed: true, standing, .. })) => {
                 match standing {
                     Standing::Former => Care::Predecessor,
                     Standing::Beside => Care::Beside,

@@ -1,8 +1,8 @@
 //! Works out which recovery points of a timeline can be restored. A recovery point needs a readable base backup, and all
 //! segments from there to the point.
 
-use crate::archive::spans::Extent;
-use crate::fetch::Error;
+use super::spans::Extent;
+use crate::access::unpack::Error;
 
 /// What is known of a base backup, and of the log from there to the next one.
 pub(crate) struct SpanFacts {

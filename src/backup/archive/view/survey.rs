@@ -8,10 +8,10 @@ use futures::TryStreamExt;
 use tokio::time::Instant;
 
 use super::{Presence, list_objects, look_up};
+use crate::access::unpack::Error;
 use crate::archive::pages::{Inventory, ObjectId};
 use crate::archive::timelines::{self, Indexed, Timeline, list_kind};
-use crate::fetch::Error;
-use crate::manifest::Line;
+use crate::manifest::TimelineRecord;
 use rqlite_objects::{Bucket, ListedObject, split};
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ pub(crate) struct Survey {
 pub(crate) struct Surveyed {
     pub directory: String,
     /// `None` if its first base backup was never completed, so that it has nothing but pages.
-    pub recorded: Option<Line>,
+    pub recorded: Option<TimelineRecord>,
     /// Since when this process has known the recorded time of its end.
     pub end_seen_at: Instant,
     /// The base backups among them are in the order of their indexes.
@@ -95,7 +95,7 @@ impl Survey {
         &mut self,
         bucket: &Arc<dyn Bucket>,
         archive: &str,
-        recorded: &[&Line],
+        recorded: &[&TimelineRecord],
         growing: &str,
     ) -> Result<(), Error> {
         let mut before: BTreeMap<_, _> =
@@ -104,7 +104,7 @@ impl Survey {
             self.timelines.push(before.remove(&directory).unwrap_or_else(|| Surveyed::new(&directory)));
         }
         for (timeline, recorded) in self.timelines.iter_mut().zip(recorded) {
-            let earlier = timeline.recorded.replace(Line::clone(recorded)).unwrap_or_default();
+            let earlier = timeline.recorded.replace(TimelineRecord::clone(recorded)).unwrap_or_default();
             if earlier.ended_ms != recorded.ended_ms {
                 timeline.end_seen_at = Instant::now();
             }
@@ -112,7 +112,7 @@ impl Survey {
                 timeline.listed = None;
             }
             if timeline.has_objects() {
-                timeline.refresh(bucket, &recorded.recorded(archive)).await?;
+                timeline.refresh(bucket, &recorded.objects(archive)).await?;
             }
         }
         Ok(())
@@ -124,7 +124,7 @@ impl Survey {
         bucket: &dyn Bucket,
         archive: &str,
         within: &str,
-        recorded: &[Line],
+        recorded: &[TimelineRecord],
     ) -> Result<(), Error> {
         let mut after = String::new();
         while let Some(first) = bucket.list_under(within, &after).try_next().await? {
@@ -170,7 +170,7 @@ impl Surveyed {
     /// Whether the root at `index` may need the object `id` in `directory`, if that root can't be read. It may be in cold
     /// storage, or the nodes may have lost its key. But it can't need an object that is newer than itself.
     pub(crate) fn may_need(&self, index: u64, directory: &str, id: &ObjectId) -> bool {
-        let is_shared = |recorded: &Line| recorded.shares.contains(timelines::split_directory(directory).1);
+        let is_shared = |recorded: &TimelineRecord| recorded.shares.contains(timelines::split_directory(directory).1);
         directory == self.directory && id.index <= index || self.recorded.as_ref().is_some_and(is_shared)
     }
 

@@ -25,7 +25,7 @@ use crate::responses::error::cause;
 use crate::responses::response;
 use page::{Filter, Page};
 use rqlite_backup::archive::archiver::Archiver;
-use rqlite_backup::archive::writes::ArchiveCursor;
+use rqlite_backup::writes::ArchiveCursor;
 use rqlite_db::command::Author;
 use rqlite_store::archive::Archived;
 use rqlite_store::writes::AppliedEnd;

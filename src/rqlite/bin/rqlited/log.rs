@@ -15,7 +15,9 @@ use tracing_subscriber::{Layer, Registry};
 use crate::log_writer::LogWriter;
 
 /// Maps the prefix of a module's path to the prefix of its log target. The first matching row is used.
-const TARGETS: [(&str, &str); 12] = [
+const TARGETS: [(&str, &str); 14] = [
+    ("rqlite_backup::pending_object", "rqlite::auto::publish"),
+    ("rqlite_backup::recovery::auto_restore", "rqlite::auto::restore"),
     ("rqlite_backup::archive", "rqlite::auto::history"),
     ("rqlite_backup", "rqlite::auto"),
     ("rqlite_base", "rqlite"),
@@ -31,7 +33,9 @@ const TARGETS: [(&str, &str); 12] = [
 ];
 
 /// The modules that only group the files of a crate. A log target leaves them out.
-const GROUPS: [(&str, &[&str]); 3] = [
+const GROUPS: [(&str, &[&str]); 5] = [
+    ("rqlite_backup::", &["access", "full", "leader", "operator", "past"]),
+    ("rqlite_backup::archive::", &["checks", "writing"]),
     ("rqlite_db::", &["binding", "copies", "files", "integrity", "reads", "semantics", "transactions", "writes"]),
     (
         "rqlite_http::",
@@ -154,7 +158,7 @@ mod tests {
         for (target, path) in [
             ("rqlite_store", "rqlite::store"),
             ("rqlite_raft::log::start", "rqlite::raft::log::start"),
-            ("rqlite_backup::archive::gaps", "rqlite::auto::history::gaps"),
+            ("rqlite_backup::archive::checks::gaps", "rqlite::auto::history::gaps"),
             ("rqlite_cluster::form", "rqlite::cluster::form"),
             ("rqlite_cluster::cdc::deliver", "rqlite::cdc::deliver"),
             ("rqlite_db::files::pin", "rqlite::db::pin"),

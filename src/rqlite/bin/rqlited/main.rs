@@ -23,7 +23,7 @@ use log_writer::LogWriter;
 use mimalloc::MiMalloc;
 use profiles::Profiles;
 use rqlite::auth::hash;
-use rqlite::backup::probe;
+use rqlite::backup::settings_test;
 use rqlite::config::{self, Config, Outcome};
 use rqlite::world::{os, runtime};
 use rqlite::{escape, node, panics, secret, version};
@@ -163,7 +163,7 @@ fn test_backup(path: &Path) -> ExitCode {
     let runtime = os::runtime();
     let world = os::world();
     let print = &mut recovery::print;
-    let probing = probe::run(&world, path, print);
+    let probing = settings_test::run(&world, path, print);
     match runtime {
         Ok(runtime) if runtime.block_on(runtime::scope(world.entropy.next_u64(), probing)) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::FAILURE,

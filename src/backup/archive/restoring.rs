@@ -1,0 +1,5 @@
+//! Restores a recovery point, without any node.
+
+pub(crate) mod prefetch;
+pub(crate) mod recovery_point;
+pub mod restore;

@@ -1,0 +1,137 @@
+//! Uploads the log segments.
+
+use std::io::{self, Write};
+use std::mem;
+
+use bytes::Bytes;
+use flate2::write::GzEncoder;
+use futures::StreamExt;
+
+use super::archiver::{Archiver, SEGMENT_BYTES, TimelineCursor, place_of};
+use crate::access::pending_object::PendingObject;
+use crate::archive::timelines;
+use crate::leader::publisher_status::QUORUM_TIMEOUT;
+use crate::leader::round_error::RoundError;
+use rqlite_base::world::{Lane, UnixTime};
+use rqlite_objects::{self as objects, Bucket, Labels};
+use rqlite_store::archive::Archived;
+use rqlite_store::points::EntryId;
+
+/// Bytes that are sent at once.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// The cluster records the archive's progress after this many segments, and at the end. The nodes keep the uploaded
+/// entries in their logs until then.
+const SEGMENTS_PER_REPORT: u32 = 16;
+
+impl Archiver {
+    /// Uploads the entries up to `upto`, which has a command, and records the progress in the cluster.
+    /// `asked_at` is a time at which there was no later write yet.
+    pub(crate) async fn upload_log(
+        &self,
+        bucket: &dyn Bucket,
+        at: &mut TimelineCursor,
+        upto: u64,
+        asked_at: Option<UnixTime>,
+    ) -> Result<(), RoundError> {
+        let mut segments = 0;
+        let place = place_of(&at.timeline)?;
+        while at.next <= upto {
+            self.recorder.announce(&place, upto).await?;
+            let (last, latest) = self.upload_segment(bucket, at, upto).await?;
+            at.segment = Some(at.next);
+            at.number = at.number.wrapping_add(1);
+            at.next = last.index + 1;
+            at.time = last.time().unwrap_or(at.time);
+            at.latest = at.latest.max(latest);
+            self.recorder.confirm(&place, EntryId { term: last.term, index: last.index }).await;
+            segments += 1;
+            if segments % SEGMENTS_PER_REPORT == 0 || at.next > upto {
+                let saved = if at.next > upto { asked_at.unwrap_or(at.time) } else { at.time };
+                self.store.archive().set_archived(None, at.next - 1, Some(saved)).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Uploads as many entries as fit into a segment. Returns the last one, and the latest time of any.
+    async fn upload_segment(
+        &self,
+        bucket: &dyn Bucket,
+        at: &TimelineCursor,
+        upto: u64,
+    ) -> Result<(Archived, UnixTime), RoundError> {
+        let name = timelines::segment_name(&at.directory, at.next);
+        let mut entries = self.store.archive().archived(at.next, upto).await;
+        let mut upload = self.create(bucket, &name, Labels::new(), SEGMENT_BYTES as u64).await?;
+        let lane = Lane::start(&*self.world.lanes, "archive", timelines::segment_encoder(at.number));
+        let written = async {
+            let mut buffer = Vec::new();
+            let mut bytes = 0;
+            let mut last = None;
+            let mut latest = UnixTime::EPOCH;
+            // A segment ends only after an entry with a command. Every command has a random seed, so no other log has
+            // the same last entry, and a new leader can recognise its own timeline by it.
+            let mut is_complete = false;
+            while !is_complete && let Some(entry) = entries.next().await {
+                let entry = entry?;
+                let head = entry.head(self.store.log().outcome(entry.index));
+                let command = entry.command.as_deref().unwrap_or_default();
+                for piece in [&head[..]].into_iter().chain(command.chunks(CHUNK_BYTES)) {
+                    buffer.extend_from_slice(piece);
+                    bytes += piece.len();
+                    if buffer.len() >= CHUNK_BYTES {
+                        let buffer = mem::take(&mut buffer);
+                        upload.push(lane.call(move |gzip| compress(gzip, &buffer)).await?).await?;
+                    }
+                }
+                is_complete = entry.command.is_some() && bytes >= SEGMENT_BYTES;
+                latest = latest.max(entry.time().unwrap_or_default());
+                last = Some(entry);
+            }
+            let rest = lane.call(move |gzip| {
+                gzip.write_all(&buffer)?;
+                gzip.try_finish()?;
+                compress(gzip, &[])
+            });
+            upload.push(rest.await?).await?;
+            self.confirm_leadership().await?;
+            let missing = || io::Error::other(format!("log entry {} isn't there any more", at.next));
+            Ok::<_, RoundError>((last.ok_or_else(missing)?, latest))
+        };
+        let written = written.await;
+        upload.finish(written).await
+    }
+
+    /// Begins to write an object that must not exist yet.
+    pub(crate) async fn create<'a>(
+        &self,
+        bucket: &'a dyn Bucket,
+        name: &str,
+        labels: Labels,
+        size: u64,
+    ) -> Result<PendingObject<'a>, RoundError> {
+        if bucket.head(name).await?.is_some() {
+            return Err(objects::Error::Changed.into());
+        }
+        Ok(PendingObject::begin(bucket, name, labels, None, self.capabilities(), size).await?)
+    }
+
+    /// Fails if another node leads by now.
+    ///
+    /// Asking a quorum takes up to two round trips, by which the segment would be late. A valid read lease gives the
+    /// same answer at once, unless the machine was suspended and its clock has stood still. The lease is therefore
+    /// enough only if the object store would also refuse to replace a segment that a newer leader has written.
+    async fn confirm_leadership(&self) -> Result<(), RoundError> {
+        if self.capabilities().is_conditional && self.store.leadership().has_read_lease() {
+            return Ok(());
+        }
+        Ok(self.store.archive().archive_progress(QUORUM_TIMEOUT).await.map(drop)?)
+    }
+}
+
+/// Compresses `bytes`, and returns what that adds to the output.
+fn compress(gzip: &mut GzEncoder<Vec<u8>>, bytes: &[u8]) -> io::Result<Bytes> {
+    gzip.write_all(bytes)?;
+    Ok(Bytes::from(mem::take(gzip.get_mut())))
+}

@@ -1,0 +1,157 @@
+//! Finds the timelines that make up a cluster's past: its own, and those of the clusters that it descends from.
+//!
+//! Other clusters may use the same location, and an ancestor may have gone on after it was copied. Neither belongs to the
+//! past of this cluster.
+
+use crate::access::document;
+use crate::access::unpack::Error;
+use crate::archive::restoring::recovery_point::RecoveryPoint;
+use crate::archive::view::ranges::{Range, ranges};
+use crate::lineage::record::Record;
+use rqlite_base::world::UnixTime;
+use rqlite_objects::{Bucket, Http, Location};
+use rqlite_store::Store;
+use rqlite_store::origin::Origin;
+use rqlite_store::points::{Mark, TimelineEntry};
+use rqlite_store::timeline::TimelineState;
+
+pub(crate) struct Ancestry {
+    /// The newest first.
+    pub ancestors: Vec<Ancestor>,
+    /// All timelines in the archive.
+    pub all: Vec<Range>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Ancestor {
+    pub range: Range,
+    /// The last entry that its successor is known to share.
+    pub last: u64,
+    /// Whether that successor belongs to another cluster.
+    pub is_recovered: bool,
+    /// If the successor began with exactly the end of this timeline: when it did.
+    restored_at: Option<UnixTime>,
+}
+
+/// What a timeline says about its predecessor.
+struct Link {
+    cluster: String,
+    previous: TimelineEntry,
+    origin: Origin,
+    restored_ms: u64,
+}
+
+impl Ancestry {
+    pub(crate) async fn read(
+        http: &Http,
+        location: &Location,
+        store: &Store,
+    ) -> Result<(Box<dyn Bucket>, Self), Error> {
+        let end = store.log().applied_end();
+        let (bucket, all, _) = ranges(http, location).await?;
+        let previous = match TimelineState::decode(&end.timeline) {
+            TimelineState::Begun(timeline) => TimelineEntry { timeline, index: u64::MAX },
+            TimelineState::Beginning { after } => after,
+            TimelineState::None => TimelineEntry::default(),
+        };
+        let origin = store.archive().origin();
+        let mut record = Record::default();
+        if !origin.is_empty() {
+            // Only a cluster that was loaded by hand needs the record to know its ancestor.
+            match document::read(&*location.unencrypted().open(http)?, location.name()).await {
+                Err(error) if error.affects_one_object() => {}
+                stored => record = stored?.map_or(record, |stored| stored.content),
+            }
+        }
+        let mut link =
+            Link { cluster: end.cluster_id, previous, origin, restored_ms: store.archive().times().restored_ms };
+        let mut ancestors: Vec<Ancestor> = Vec::new();
+        while let Some(ancestor) = link.follow(&all, &record)
+            && !ancestors.iter().any(|later| later.range.timeline.name == ancestor.range.timeline.name)
+        {
+            let Range { timeline, base, .. } = &ancestor.range;
+            link = Link {
+                cluster: timeline.cluster().into(),
+                previous: base.previous.clone(),
+                origin: base.origin(),
+                restored_ms: base.times().restored_ms,
+            };
+            ancestors.push(ancestor);
+        }
+        Ok((bucket, Self { ancestors, all }))
+    }
+}
+
+impl Link {
+    fn follow(&self, all: &[Range], record: &Record) -> Option<Ancestor> {
+        let named = |entry: &TimelineEntry| {
+            Some((all.iter().find(|range| range.timeline.name == entry.timeline)?, entry.index))
+        };
+        if let Some((range, last)) = named(&self.previous) {
+            return Some(Ancestor { range: range.clone(), last, is_recovered: false, restored_at: None });
+        }
+        let marks = &self.origin.marks;
+        let (range, last) = self.origin.end.as_ref().and_then(named).or_else(|| self.by_marks(all, record))?;
+        // A full backup may have had later writes than the timeline beside it.
+        let is_within = |mark: &Mark| *mark.run == *range.timeline.cluster() && mark.entry.index <= range.last.index;
+        let has_all =
+            marks.iter().any(is_within) || marks.is_empty() && self.origin.end.is_some() && last == range.last.index;
+        let is_exact = has_all && last >= range.last.index && self.restored_ms > 0;
+        Some(Ancestor {
+            range: range.clone(),
+            last,
+            is_recovered: true,
+            restored_at: is_exact.then(|| UnixTime::from_millis(self.restored_ms)),
+        })
+    }
+
+    /// Finds the timeline that leads up to the full backup with which the cluster has begun.
+    fn by_marks<'a>(&self, all: &'a [Range], record: &Record) -> Option<(&'a Range, u64)> {
+        let recorded = record.sources_of(&self.cluster).next_back().map(|source| source.history.inherited.clone());
+        let inherited = recorded.unwrap_or_else(|| record.inherited(&self.origin));
+        inherited.reach.iter().chain(&self.origin.marks).rev().find_map(|Mark { run, entry }| {
+            // Two copies of one disk write two timelines under the same id.
+            let is_shared = |range: &&Range| {
+                let mut sources = record
+                    .sources_of(run)
+                    .filter(|source| source.timeline().is_some_and(|id| **id == range.timeline.name));
+                sources.all(|source| {
+                    inherited.contains(&source.history.at(source.reached.unwrap_or_default().min(*entry)))
+                })
+            };
+            let earlier =
+                all.iter().filter(|range| *range.timeline.cluster() == **run && range.base.changed <= entry.index);
+            Some((earlier.filter(is_shared).max_by_key(|range| range.first.index)?, entry.index))
+        })
+    }
+}
+
+impl Ancestor {
+    /// Stands for a whole timeline, whoever has written it.
+    pub(crate) fn whole(range: Range) -> Self {
+        Self { range, last: u64::MAX, is_recovered: false, restored_at: None }
+    }
+
+    /// Whether the state after the entry at `index` belongs to the cluster's past.
+    pub(crate) fn shares(&self, index: u64) -> bool {
+        !self.is_recovered || index <= self.last.max(self.range.first.index)
+    }
+
+    /// Returns a recovery point of this timeline with the same state as `wanted`.
+    pub(crate) fn find(&self, wanted: &RecoveryPoint) -> Option<RecoveryPoint> {
+        let Range { timeline: own, first, last, base, .. } = &self.range;
+        let entry = |index| RecoveryPoint::Entry { timeline: own.name.clone(), index };
+        match wanted {
+            RecoveryPoint::Entry { index, .. } if !self.shares(*index) => None,
+            _ if self.range.has(wanted) => Some(wanted.clone()),
+            // The first base backup may end with entries that changed nothing.
+            RecoveryPoint::Entry { timeline, index } => {
+                (*timeline == own.name && (base.changed..first.index).contains(index)).then(|| entry(first.index))
+            }
+            // The recovered database has no write from between the end of the timeline and the recovery.
+            RecoveryPoint::Time { timeline, time } => {
+                (timeline.is_none() && (last.time..self.restored_at?).contains(time)).then(|| entry(last.index))
+            }
+        }
+    }
+}

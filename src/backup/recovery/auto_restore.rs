@@ -1,0 +1,298 @@
+//! Starts a new cluster from a backup. The node that leads while the database is still empty downloads the backup and
+//! loads it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::restore_error::RestoreError;
+use crate::config;
+use crate::recovery::{self, Recovered};
+use rqlite_base::go;
+use rqlite_base::metrics::Metrics;
+use rqlite_base::world::World;
+use rqlite_cluster as cluster;
+use rqlite_db::temporary::{TemporaryDirectory, TemporaryFile};
+use rqlite_objects::Http;
+use rqlite_store::members::Member;
+use rqlite_store::{self as store, Store};
+
+/// How often a leader checks whether it may load the backup.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Longest pause before a leader that hasn't handed over is asked again.
+const ASK_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Pause before a failed download is tried again. It doubles after each failure.
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+
+/// The beginning of the error message if the backup can't be downloaded. The wording is rqlite's.
+pub const DOWNLOAD_FAILED: &str = "failed to download auto-restore file: ";
+
+/// Why the cluster can't start from its backup. The messages begin like rqlite's.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("{DOWNLOAD_FAILED}{0}")]
+    Download(#[source] RestoreError),
+    #[error("failed to preload auto-restore data: {from} is not a valid SQLite file: {why}")]
+    InvalidData { from: String, why: String },
+    #[error("failed to auto-restore from {from}: {source}")]
+    Load { from: String, source: store::Error },
+}
+
+/// The outcome when a follower with `-auto-restore` asks the leader to transfer leadership to it.
+enum Asked {
+    /// The leader restores the backup itself, or already has data.
+    Restores,
+    /// The followers know the leader, but it doesn't act as a leader until a quorum has answered it.
+    HasNoQuorum,
+    SteppedDown,
+}
+
+pub struct Restore {
+    pub world: World,
+    pub store: Store,
+    pub http: Http,
+    pub settings: config::Restore,
+    pub metrics: Arc<Metrics>,
+    pub client: cluster::Client,
+    pub recovered: watch::Sender<Option<Recovered>>,
+    pub node_id: String,
+}
+
+impl Restore {
+    /// Returns when the cluster has started, with the backup or without it. An error means that the restore has failed
+    /// and the settings forbid this node to continue without the backup.
+    pub fn run(&self) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            let location = &self.settings.location;
+            let mut restorer = None;
+            loop {
+                if self.store.consistency().was_written() {
+                    self.report_if_unused().await;
+                    return Ok(());
+                }
+                if !self.store.is_leader() {
+                    self.follow(&mut restorer).await;
+                    continue;
+                }
+                if self.store.leadership().confirmed_ago().is_none() {
+                    sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+                tracing::info!("this node is now leader, auto-restoring from {location}");
+                let (file, recovered) = match self.recover().await {
+                    Ok(Some(recovered)) => recovered,
+                    Ok(None) => {
+                        tracing::warn!(
+                            "{location} has no backup, so the cluster starts empty, because if_exists is set"
+                        );
+                        self.metrics.store.num_auto_restores_skipped.increment();
+                        self.store.consistency().begin_empty();
+                        return Ok(());
+                    }
+                    // Another node leads now, and restores the backup.
+                    Err(_) if !self.store.is_leader() => continue,
+                    Err(error) => return self.fail(Error::Download(error)),
+                };
+                recovered.warnings.iter().for_each(|warning| tracing::warn!("auto-restore: {warning}"));
+                let origin = recovered.origin.clone();
+                self.recovered.send_replace(Some(recovered));
+                match self.store.loads().load_initial(file, &origin).await {
+                    Ok(()) => {
+                        tracing::info!("node auto-restored successfully from {location}");
+                        self.metrics.store.num_auto_restores.increment();
+                        return Ok(());
+                    }
+                    // Either the database isn't empty any more, or the backup has to be loaded once more, maybe by
+                    // another leader. The next round finds out.
+                    Err(error @ (store::Error::Changed | store::Error::LoadUnknown(_))) => {
+                        tracing::warn!(
+                            "auto-restore from {location}: {error}; trying again if the database is still empty"
+                        );
+                        sleep(POLL_INTERVAL).await;
+                    }
+                    Err(error) if error.is_refusal() || matches!(error, store::Error::LoadAlreadyInProgress) => {
+                        sleep(POLL_INTERVAL).await;
+                    }
+                    Err(store::Error::InvalidData(why)) => {
+                        return self.fail(Error::InvalidData { from: location.to_string(), why });
+                    }
+                    Err(source) => return self.fail(Error::Load { from: location.to_string(), source }),
+                }
+            }
+        })
+    }
+
+    /// Warns if the cluster's first write wasn't the load of a backup. A leader without `-auto-restore` takes writes
+    /// until it hands over.
+    async fn report_if_unused(&self) {
+        let config::Restore { location, if_exists, continue_on_failure, .. } = &self.settings;
+        if !if_exists && !continue_on_failure && !self.store.backups().was_loaded().await {
+            tracing::warn!(
+                "-auto-restore was not applied: the cluster has data that doesn't come from the backup in {location}. If it was to start \
+                 from that backup, stop it, empty its data directories, and start all nodes with -auto-restore"
+            );
+        }
+    }
+
+    /// Waits until this node leads, its leader changes, or the database has data. Meanwhile asks the leader to transfer
+    /// leadership to this node. `restorer` is the id of the last leader that was found to restore the backup itself,
+    /// which isn't asked again.
+    async fn follow(&self, restorer: &mut Option<String>) {
+        let asking = async {
+            let is_to_ask = |leader: &Member| leader.id != self.node_id && restorer.as_ref() != Some(&leader.id);
+            if let Some(leader) = self.store.leader().filter(is_to_ask)
+                && self.keep_asking(&leader).await
+            {
+                *restorer = Some(leader.id);
+            }
+        };
+        let written = async {
+            while !self.store.consistency().was_written() {
+                sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.store.wait_for_leadership() => {}
+            () = written => {}
+            // `wait_for_role_change` is polled first, so it also sees a change that happens during the request.
+            _ = join(self.store.wait_for_role_change(), asking) => {}
+        }
+    }
+
+    /// Keeps asking `leader` to transfer leadership, for as long as it leads an empty database. Returns whether that
+    /// leader restores the backup itself.
+    async fn keep_asking(&self, leader: &Member) -> bool {
+        let id = &leader.id;
+        let mut pause = POLL_INTERVAL;
+        while self.store.leader().is_some_and(|now| now.id == *id) && !self.store.consistency().was_written() {
+            match self.ask_to_lead(leader).await {
+                Ok(Asked::Restores) => return true,
+                // A leader that has stepped down may be elected again.
+                Ok(Asked::HasNoQuorum | Asked::SteppedDown) => {}
+                Err(error) => {
+                    tracing::warn!(
+                        "node {id} may begin without the backup ({error}): start all nodes with -auto-restore"
+                    );
+                }
+            }
+            tokio::select! {
+                biased;
+                () = self.store.wait_for_role_change() => {}
+                () = sleep(pause) => pause = ASK_INTERVAL_MAX.min(pause * 2),
+            }
+        }
+        false
+    }
+
+    /// Asks the leader to transfer leadership to this node, unless the leader restores the backup itself.
+    async fn ask_to_lead(&self, leader: &Member) -> Result<Asked, cluster::client::Error> {
+        let address = &leader.node.raft_addr;
+        let id = &leader.id;
+        let description = self.client.describe(address, LEADER_TIMEOUT).await?;
+        if description.is_empty {
+            tracing::info!("node {id} leads without -auto-restore; asking it to let this node lead");
+            self.client.step_down(address, Some(&self.node_id), LEADER_TIMEOUT).await?;
+            Ok(Asked::SteppedDown)
+        } else if description.members.is_empty() {
+            Ok(Asked::HasNoQuorum)
+        } else {
+            tracing::info!("node {id} leads, and restores the backup");
+            Ok(Asked::Restores)
+        }
+    }
+
+    fn fail(&self, error: Error) -> Result<(), Error> {
+        self.metrics.store.num_auto_restores_failed.increment();
+        if !self.settings.continue_on_failure {
+            return Err(error);
+        }
+        tracing::error!("{error}; the cluster starts with an empty database, because continue_on_failure is set");
+        self.store.consistency().begin_empty();
+        Ok(())
+    }
+
+    /// Recovers the state that the settings ask for. If that fails and `continue_on_failure` is set, tries older
+    /// states, which are better than an empty database. Returns `None` if the object store has no backup and
+    /// `if_exists` allows that.
+    async fn recover(&self) -> Result<Option<(TemporaryFile, Recovered)>, RestoreError> {
+        tracing::info!("auto-restore requested, initiating download");
+        let why = match self.download(&self.settings).await {
+            Err(why) if self.store.is_leader() => why,
+            downloaded => return downloaded,
+        };
+        let alternatives = recovery::alternatives(&self.world, &self.http, &self.settings).await;
+        let acceptable = if self.settings.continue_on_failure { &alternatives[..] } else { &[] };
+        for alternative in acceptable {
+            tracing::error!(
+                "auto-restore: {why}; trying an older state, because continue_on_failure is set: {alternative}"
+            );
+            match self.download(&config::Restore { at: alternative.target.clone(), ..self.settings.clone() }).await {
+                Err(why) => tracing::warn!("auto-restore: {why}"),
+                downloaded => return downloaded,
+            }
+        }
+        Err(recovery::advise(why, &alternatives))
+    }
+
+    /// Downloads and decompresses the backup. Failed attempts are retried until there has been no progress for the
+    /// settings' `timeout`. An attempt counts as progress if it has received more bytes than all earlier attempts.
+    async fn download(&self, settings: &config::Restore) -> Result<Option<(TemporaryFile, Recovered)>, RestoreError> {
+        let started = Instant::now();
+        let mut backoff = BACKOFF_MIN;
+        let mut advanced = started;
+        let mut furthest = 0;
+        loop {
+            let file = TemporaryFile::new(self.world.disk.clone(), self.store.temporary("backup"));
+            let mut bytes = 0;
+            let error = match self.fetch(settings, &file, &mut bytes).await {
+                Ok(None) => return Ok(None),
+                Ok(Some(recovered)) => {
+                    self.metrics.downloader.num_downloads_ok.increment();
+                    self.metrics.downloader.download_bytes.add(bytes as usize);
+                    let took = go::Duration::from_std(started.elapsed());
+                    tracing::info!("auto-restore file downloaded in {took}");
+                    return Ok(Some((file, recovered)));
+                }
+                Err(error) => error,
+            };
+            self.metrics.downloader.num_downloads_fail.increment();
+            if bytes > furthest {
+                furthest = bytes;
+                advanced = Instant::now();
+                backoff = BACKOFF_MIN;
+            }
+            let left = self.settings.timeout.saturating_sub(advanced.elapsed());
+            if left.is_zero() || matches!(error, RestoreError::Undecided(_)) {
+                return Err(error);
+            }
+            tracing::warn!("auto-restore: {error}; trying again");
+            sleep(backoff.min(left)).await;
+            backoff *= 2;
+        }
+    }
+
+    async fn fetch(
+        &self,
+        settings: &config::Restore,
+        file: &TemporaryFile,
+        received: &mut u64,
+    ) -> Result<Option<Recovered>, RestoreError> {
+        if settings.if_exists && recovery::is_empty(&self.world, &self.http, settings).await? {
+            return Ok(None);
+        }
+        let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
+        let on_progress = &mut |message: &str| tracing::info!("auto-restore: {message}");
+        let recovered =
+            recovery::recover(&self.world, &self.http, settings, directory.path(), received, on_progress).await?;
+        self.world.disk.rename(&recovered.path, file.path())?;
+        Ok(Some(Recovered { path: file.path().into(), file: file.path().to_path_buf().into(), ..recovered }))
+    }
+}
