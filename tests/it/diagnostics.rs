@@ -21,6 +21,7 @@ const OURS: &[&str] = &[
     "store.cluster_id",
     "store.db_conf.stream_fk_constraints",
     "store.differences",
+    "store.duties",
     "store.followers",
     "store.recent_past",
     "store.level",

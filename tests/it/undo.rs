@@ -10,24 +10,24 @@ use serde_json::{Value, json};
 
 use crate::cdc::Endpoint;
 
-fn last_write(node: &Node) -> Value {
+pub fn last_write(node: &Node) -> Value {
     get(node, "/db/log?limit=1").json()["writes"][0].take()
 }
 
 /// Runs a write, and returns its log index.
-fn mistake(node: &Node, sql: &str) -> Value {
+pub fn mistake(node: &Node, sql: &str) -> Value {
     node.execute(sql);
     last_write(node)["index"].take()
 }
 
 /// Returns the answer, or the text of a refusal.
-fn restore(node: &Node, query: &str) -> Result<Value, String> {
+pub fn restore(node: &Node, query: &str) -> Result<Value, String> {
     let answer = node.post(&format!("/db/restore?{query}"), "");
     assert!(matches!(answer.status, 200 | 400), "{query}: {}", answer.text());
     if answer.is_success() { Ok(answer.json()) } else { Err(answer.text()) }
 }
 
-fn value(node: &Node, sql: &str) -> Value {
+pub fn value(node: &Node, sql: &str) -> Value {
     node.query(sql)[0][0].take()
 }
 

@@ -167,3 +167,23 @@ fn anchors_are_those_of_the_page() {
     let page = "# The log, and `more`\n<a id=\"s1\"></a>S1\n## H12\n";
     assert_eq!(anchors(page), ["h12", "s1", "the-log-and-more"].map(String::from).into());
 }
+
+/// Other programs read the log archive by the reference alone.
+#[test]
+fn the_reference_has_the_numbers_of_the_fields_of_log_entries() {
+    let read = |path: &str| fs::read_to_string(Path::new(ROOT).join(path)).unwrap();
+    let definitions = read("src/db/command/command.proto") + &read("src/raft/raft.proto");
+    let message = |name: &str| Some(definitions.split_once(&format!("message {name} {{"))?.1.split_once("\n}")?.0);
+    let mut of_command = 0;
+    for row in read("docs/reference/archive-format.md").lines().filter_map(|line| line.strip_prefix("| `")) {
+        let parts: Vec<&str> = row.split('`').collect();
+        let Some(fields) = message(parts[0]) else { continue };
+        for pair in parts[1..].chunks_exact(2) {
+            if let Some(Ok(number)) = pair[0].split_whitespace().last().map(str::parse::<u32>) {
+                assert!(fields.contains(&format!(" {} = {number};", pair[1])), "{}.{}", parts[0], pair[1]);
+                of_command += usize::from(parts[0] == "Command");
+            }
+        }
+    }
+    assert_eq!(of_command, message("Command").unwrap().matches(" = ").count(), "a kind of command is missing");
+}

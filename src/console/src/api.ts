@@ -37,6 +37,8 @@ export interface Node {
 /** The parts of `/status` that the console knows. */
 export interface Status {
   auto_backups?: {
+    /** Older nodes omit this field. */
+    age_of_unsaved_writes?: string;
     history?: { last_error: string; proved_up_to: string; restorable_from: string; restorable_to: string };
     last_error: string;
     last_upload_age: string;

@@ -110,6 +110,12 @@ function Backups({ status }: { status: NonNullable<Status['auto_backups']> }) {
     <>
       <h2>Automatic backups</h2>
       <dl>
+        {status.age_of_unsaved_writes && (
+          <>
+            <dt>Oldest unsaved write</dt>
+            <dd>{status.age_of_unsaved_writes === '0s' ? 'none' : age(status.age_of_unsaved_writes)}</dd>
+          </>
+        )}
         <dt>Last upload</dt>
         <dd>{age(status.last_upload_age)}</dd>
         <dt>Last verification</dt>

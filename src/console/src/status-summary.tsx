@@ -26,7 +26,7 @@ export function StatusSummary({ status: { build, node, store = {}, auto_backups:
     'Data directory': store.dir && `${store.dir}, ${bytes(store.dir_size ?? 0)}`,
     'Free disk space': freeBytes === undefined ? 'unknown' : bytes(freeBytes),
     'Automatic backups': backups ? `every ${duration(backups.upload_interval)} to ${backups.upload_destination}` : raft && 'off',
-    'Last backup': backups && (raft?.state === 'Leader' ? age(backups.last_upload_age) : "see the leader's status"),
+    'Last backup': backups && age(backups.last_upload_age),
     'Last error of a backup': backups?.last_error,
     'Last error of the log archive': backups?.history?.last_error,
   };

@@ -83,7 +83,7 @@ export function WriteList({ hidden, chosen, missing, onTimeTravel }: Props) {
         <ol class="writes" aria-busy={isSearching}>
           {found?.writes.map((write) => (
             <Item
-              key={write.index}
+              key={write.before ?? write.index}
               write={write}
               onTable={(table) => change({ table })}
               onTimeTravel={missing?.['/db/query/past'] ? undefined : onTimeTravel}

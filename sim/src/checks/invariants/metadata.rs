@@ -35,8 +35,11 @@ impl Metadata {
             digest,
             runs,
             began_with,
+            duties,
+            times,
             ..
         } = applied;
+        let ran_ms = Vec::from_iter(duties.iter().map(|record| record.ran_ms));
         // A node that was recovered with an empty log has no last entry to record, but it has members without an entry.
         let was_recovered = applied.recovered.is_some()
             || applied.membership.log_id().is_none() && applied.membership.voter_ids().next().is_some();
@@ -47,7 +50,7 @@ impl Metadata {
                 "foreign keys {foreign_keys} (default {foreign_keys_default}, streams {stream_foreign_keys}), next \
                  auto-vacuum {next_auto_vacuum:?}, SQLite {fingerprint}, cluster {cluster_id}, last \
                  change {last_change:?}, loaded {loaded_sha256}, load {open_load:?}, digest {digest:02x?}, {runs:?}, \
-                 began with {began_with}"
+                 began with {began_with}, {times:?}, duties at {ran_ms:?}"
             ),
         }
     }
