@@ -31,6 +31,7 @@ mod needed; //SHADOW
 pub mod pages;
 pub(crate) mod restoring;
 pub(crate) mod retention;
+pub mod settings;
 mod shadow; //SHADOW
 pub mod timelines;
 pub(crate) mod view;
@@ -41,20 +42,3 @@ pub use restoring::restore;
 pub use retention::prune;
 pub use view::ranges;
 pub use writing::archiver;
-
-use std::time::Duration;
-
-/// Settings of the archive.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Settings {
-    /// How often the leader uploads what was written.
-    pub(crate) every: Duration,
-    /// Retention period of recovery points. `None`: nothing is ever removed.
-    pub keep: Option<Duration>,
-    /// Which base backups are kept although they are older than `keep`.
-    pub(crate) tiers: retention::tiers::Tiers,
-    /// Time between two base backups, while the database changes.
-    pub(crate) base_every: Duration,
-    /// A new base backup doesn't share objects that are older than this, but uploads their pages again.
-    pub(crate) renew_after: Duration,
-}

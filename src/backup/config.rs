@@ -7,8 +7,8 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use crate::archive;
 use crate::archive::retention::tiers::Tiers;
+use crate::archive::settings::ArchiveSettings;
 use crate::recovery::restore_error::Cause;
 use crate::recovery::target::Target;
 use rqlite_base::go;
@@ -101,7 +101,7 @@ pub struct Backup {
     /// The limit for uploads and background checks, in bytes per second. Not in rqlite.
     pub(crate) bandwidth: Option<u64>,
     /// Settings of the log archive. Not in rqlite.
-    pub history: Option<archive::Settings>,
+    pub history: Option<ArchiveSettings>,
 }
 
 impl Backup {
@@ -416,7 +416,7 @@ fn encrypted(location: Location, encrypt_to: Vec<String>, decrypt_with: PathBuf)
     Ok(Location::Encrypted(Box::new(location), Keys { encrypt_to, decrypt_with }))
 }
 
-fn archive_settings(value: Value) -> Result<Option<archive::Settings>, Cause> {
+fn archive_settings(value: Value) -> Result<Option<ArchiveSettings>, Cause> {
     if value.is_null() {
         return Ok(None);
     }
@@ -449,7 +449,7 @@ fn archive_settings(value: Value) -> Result<Option<archive::Settings>, Cause> {
     // When a page is uploaded again, the base backups that the tiers keep still need its old copy. If pages were
     // renewed every month, each monthly base backup would therefore be a whole copy of the database.
     let renew_after = renew_after.unwrap_or(RENEW_AFTER.max(2 * tiers.reach()));
-    Ok(Some(archive::Settings { every, keep, tiers, base_every, renew_after }))
+    Ok(Some(ArchiveSettings { every, keep, tiers, base_every, renew_after }))
 }
 
 /// Parses a duration that isn't zero: `30d`, or a Go duration.
@@ -546,15 +546,14 @@ mod tests {
         let every = ARCHIVE_INTERVAL;
         let base_every = BASE_INTERVAL;
         let renew_after = RENEW_AFTER;
-        let history =
-            archive::Settings { every, keep: Some(DAY * 7), tiers: Tiers::default(), base_every, renew_after };
+        let history = ArchiveSettings { every, keep: Some(DAY * 7), tiers: Tiers::default(), base_every, renew_after };
         assert_eq!(settings.history, Some(history.clone()));
         let tiers = r#""keep_hourly":1,"keep_daily":2,"keep_weekly":3,"keep_monthly":4"#;
         let settings =
             parse_backup(&format!(r#"{{{file},"history":{{"keep":"7d","base_every":"1d",{tiers}}}}}"#)).unwrap();
         let tiers = Tiers { hourly: 1, daily: 2, weekly: 3, monthly: 4, yearly: 0 };
         let renew_after = DAY * 2 * 4 * 31;
-        assert_eq!(settings.history, Some(archive::Settings { tiers, base_every: DAY, renew_after, ..history }));
+        assert_eq!(settings.history, Some(ArchiveSettings { tiers, base_every: DAY, renew_after, ..history }));
     }
 
     #[test]
@@ -663,7 +662,7 @@ mod tests {
         let settings = parse_restore(&format!(r#"{{"type":"s3","at":"a/7","decrypt_with":"/key",{S3}}}"#)).unwrap();
         assert_eq!(
             settings.at,
-            Target::Point(archive::restore::RecoveryPoint::Entry { timeline: "a".into(), index: 7 })
+            Target::Point(crate::archive::restore::RecoveryPoint::Entry { timeline: "a".into(), index: 7 })
         );
         assert!(matches!(&settings.location, Location::Encrypted(_, keys) if keys.decrypt_with == Path::new("/key")));
         let of_backups = parse_restore(&format!(r#"{{"type":"s3","interval":"5m","vacuum":true,{S3}}}"#));

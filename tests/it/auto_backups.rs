@@ -58,7 +58,9 @@ pub fn own_name(node: &Node) -> String {
 pub fn wait_until_backed_up(node: &Node) {
     node.wait_until(|node| {
         let changed = get(node, "/status?key=store")["db_applied_index"].to_string();
-        status(node)["last_index"] == changed.as_str() && changed != "0"
+        // The index outlasts a restart. The name shows that this process has looked at the store.
+        let status = status(node);
+        status["last_index"] == changed.as_str() && changed != "0" && status["name"].is_string()
     });
 }
 

@@ -15,7 +15,14 @@ fn the_last_upload_and_verification_are_known_to_every_node_and_after_a_restart(
     let uploaded = node.status("auto_backups.last_upload_time");
     node.kill();
     node.start();
-    let replica = Node::started(&["-auto-backup", &config_file(&directory), "-raft-non-voter", "-join", &node.raft()]);
+    let replica = Node::started(&[
+        "-auto-backup",
+        &config_file(&directory),
+        "-node-id=2",
+        "-raft-non-voter",
+        "-join",
+        &node.raft(),
+    ]);
     for node in [&node, &replica] {
         node.wait_until(|node| node.status("auto_backups.last_verified_age") != "never");
         assert_eq!(node.status("auto_backups.last_upload_time"), uploaded);

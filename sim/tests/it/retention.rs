@@ -146,7 +146,8 @@ fn locked_objects_go_when_their_lock_has_ended_and_raise_no_alarm() {
             counts.push(of_archive().iter().filter(|(_, key)| !key.contains("/pages/")).count());
         }
         // Each pass of retention finds some objects locked. That must not keep it from removing the others.
-        assert!(counts[19] <= counts[9] * 11 / 10, "{counts:?}");
+        // The number is steady after two locks have ended: that of a root, and that of its copy in `retired/`.
+        assert!(counts[19] <= counts[12] * 11 / 10, "{counts:?}");
         let (_, oldest) = of_archive().into_iter().find(|(_, key)| key.contains("/base/")).unwrap();
         let (directory, file) = oldest.split_once("/base/").unwrap();
         let after = file.split('.').next().unwrap().parse::<u64>().unwrap() + 2;

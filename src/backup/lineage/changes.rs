@@ -80,7 +80,9 @@ impl Record {
             Place::Timeline(_) if has_writes && is_next_writer => Ok(Some(at)),
             Place::Timeline(_) => Err(Forked),
             // Another copy of the disk has got further without a write. This log can't explain its entries.
-            _ if has_writes && own_term > 0 && source.reached > Some(leader.history.known) => Ok(None),
+            _ if has_writes && own_term > 0 && (term > own_term || source.reached > Some(leader.history.known)) => {
+                Ok(None)
+            }
             _ if has_writes => Ok(Some(at)),
             _ if source.status == Status::SetAside && leader.role != Role::SetAside => Ok(None),
             _ => Err(Forked),

@@ -81,7 +81,9 @@ impl FullBackup {
         let (recorded, own) = (source.history.at(self.entry()), self.writes());
         let last_run = source.history.runs.iter().rfind(|run| recorded.of_run(&run.id).is_some());
         let has_run = last_run.is_none_or(|run| own.of_run(&run.id).is_some());
-        let is_explained = source.writer.is_empty() || recorded.contains(&own) && has_run;
+        // A backup is announced before its upload. One from a later term is that of another copy of the disk.
+        let is_later = (1..self.entry().term).contains(&source.history.known.term);
+        let is_explained = source.writer.is_empty() || recorded.contains(&own) && has_run && !is_later;
         self.labels.is_some() && self.maker() == source.cluster && is_explained
     }
 

@@ -15,9 +15,9 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
-use crate::archive::Settings;
 use crate::archive::pages::{ObjectId, Predecessor};
 use crate::archive::retention::collector::Collector;
+use crate::archive::settings::ArchiveSettings;
 use crate::archive::timelines;
 use crate::archive::view::ranges::Range;
 use crate::leader::publisher::{Job, Publisher};
@@ -62,7 +62,7 @@ pub type Archiver = Publisher<LogArchive>;
 
 /// The job of the publisher that writes the log archive.
 pub struct LogArchive {
-    pub(crate) settings: Settings,
+    pub(crate) settings: ArchiveSettings,
     /// Requests to check the newest base backup, and the segments after it.
     pub(crate) checks: Requests,
     /// A base backup is due at once, unless the newest one contains the change with this index.
@@ -201,7 +201,7 @@ pub(crate) fn backoff_until(began: Instant, times: u32) -> Instant {
 }
 
 impl LogArchive {
-    pub(crate) fn new(settings: Settings) -> Self {
+    pub(crate) fn new(settings: ArchiveSettings) -> Self {
         Self {
             settings,
             checks: Requests::default(),
