@@ -253,6 +253,17 @@ impl Leadership {
         self.raft.contact.set_unreachable(leader);
     }
 
+    /// Notes until when this node has had its quorum. Over a slow link, it may have had it only between two calls.
+    pub(crate) fn note_quorum(&self) {
+        let state = self.raft.state();
+        let lost_ago = state.quorum_answered().map(|ago| ago.saturating_sub(self.quorum_timeout(&state)));
+        let ago = if self.leads(&state) { Some(Duration::ZERO) } else { lost_ago };
+        if let Some(led) = ago.and_then(|ago| Instant::now().checked_sub(ago)) {
+            let mut last_led = self.last_led.lock();
+            *last_led = led.max(*last_led);
+        }
+    }
+
     /// Returns for how long this node has known of no leader, counted from when it last led or heard from a leader, or
     /// else from its own start.
     pub fn leaderless_for(&self) -> Duration {

@@ -67,9 +67,7 @@ async fn watch_term(members: &Arc<Members>, leads: impl Fn() -> bool) {
     let mut last_applied = None;
     let mut without_quorum_max = BEFORE_QUORUM_MAX * CHECKS;
     while leads() {
-        if leadership.is_leader() {
-            *leadership.last_led.lock() = Instant::now();
-        }
+        leadership.note_quorum();
         if leadership.is_within_write_window() {
             without_quorum = 0;
             without_quorum_max = WITHOUT_QUORUM_MAX * CHECKS;
