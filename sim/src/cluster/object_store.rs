@@ -261,7 +261,8 @@ impl Store {
     /// Prepares the object store and the backup settings for the `successor` of a lost cluster. Returns the lowest
     /// index that the successor's restore must reach.
     pub fn hand_over(&self, lost: &Shared, successor: &mut Options) -> Index {
-        self.objects.remove(BUCKET, &format!("{NAME}.owner/sign"));
+        // A successor that still saw the heartbeat would rightly wait for the name.
+        self.objects.erase(BUCKET, &format!("{NAME}.owner/sign"));
         let storage = successor.storage.as_mut().expect("it has this store");
         let promised = &lost.history().promised;
         match (storage.at, &promised.archived) {

@@ -183,6 +183,11 @@ impl Objects {
         }
     }
 
+    /// Removes an object with all its versions, so that not even a stale answer shows it.
+    pub fn erase(&self, bucket: &str, key: &str) {
+        self.state().versions.remove(&(bucket.into(), key.into()));
+    }
+
     /// Returns when an object was removed, if it is gone.
     pub fn removed_at(&self, bucket: &str, key: &str) -> Option<SystemTime> {
         self.state().removed_at.get(&(bucket.into(), key.into())).copied()
