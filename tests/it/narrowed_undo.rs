@@ -74,3 +74,14 @@ fn queued_requests_in_one_entry_are_told_apart() {
     restore(&node, &format!("write={}&text=delete&complete", last_write(&node)["index"])).unwrap();
     assert_eq!(value(&node, "SELECT group_concat(a) FROM t"), "1,2,3");
 }
+
+#[test]
+fn a_delete_that_is_undone_casts_no_doubt_on_rowids() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, price, stock); INSERT INTO t VALUES(1, 1, 0), (2, 2, 0)");
+    let first = mistake(&node, "UPDATE /* job */ t SET price = 0");
+    node.execute("UPDATE t SET stock = 7");
+    let last = mistake(&node, "DELETE /* job */ FROM t WHERE id = 1");
+    restore(&node, &format!("write=recent/{first}..recent/{last}&text=job&complete")).unwrap();
+    assert_eq!(node.query("SELECT price, stock FROM t"), [json!([1, 7]), json!([2, 7])]);
+}

@@ -59,3 +59,24 @@ fn a_restart_does_not_make_an_unsaved_write_younger() {
     wait_for_archive(&node);
     assert_eq!(node.status("auto_backups.age_of_unsaved_writes"), "0s");
 }
+
+#[test]
+fn the_loss_of_uploaded_writes_is_known_after_a_restart_until_they_are_replaced() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = start(&directory);
+    node.execute("CREATE TABLE t(a)");
+    wait_for_archive(&node);
+    let is_safe = |node: &Node| node.status("auto_backups.age_of_unsaved_writes") == "0s";
+    // While the node is frozen, the archive is replaced by a link that leads nowhere.
+    let archive = directory.path().join("backups/db.gz.history");
+    node.signal(libc::SIGSTOP);
+    fs::remove_dir_all(&archive).unwrap();
+    std::os::unix::fs::symlink("nowhere", &archive).unwrap();
+    node.signal(libc::SIGCONT);
+    node.wait_until(|node| node.status("store")["duties"]["loss_report"].is_object());
+    node.stop();
+    node.start();
+    assert!(!is_safe(&node));
+    fs::remove_file(archive).unwrap();
+    node.wait_until(is_safe);
+}

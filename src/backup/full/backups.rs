@@ -229,7 +229,10 @@ impl AutoBackups {
             // Daily backups are made slightly less than a day apart. Without this margin, the daily verification
             // wouldn't be due yet.
             let margin = if self.job.settings.is_daily { DAY / 4 } else { Duration::ZERO };
-            if memory.verified.is_none() || schedule.due_in(Duty::Verification).is_none_or(|time| time <= margin) {
+            if memory.verified.is_none()
+                || self.job.settings.verify <= self.poll_interval()
+                || schedule.due_in(Duty::Verification).is_none_or(|time| time <= margin)
+            {
                 memory.unverified = Some(name.clone());
             }
             memory.is_damaged = false;
@@ -385,11 +388,13 @@ impl AutoBackups {
     /// Reads a backup back if that is due.
     async fn check(&self, is_new: bool, memory: &mut BackupMemory) {
         // Without changes there are no new backups to check, so the newest one is read back again.
-        // One that is known to be damaged isn't downloaded every minute.
-        let schedule = self.store.schedule();
-        let age = self.world.clock.now().abs_diff(UnixTime::from_millis(schedule.last(Duty::Verification).ran_ms));
-        let is_due = schedule.due_in(Duty::Verification) == Some(Duration::ZERO)
-            && (self.damaged_backup().is_none() || age >= self.job.settings.verify);
+        let last = self.store.schedule().last(Duty::Verification);
+        let is_due = if self.damaged_backup().is_some() {
+            // A retry would only find the same damage.
+            self.world.clock.now().abs_diff(UnixTime::from_millis(last.ran_ms)) >= self.job.settings.verify
+        } else {
+            !last.error.is_empty() || self.store.schedule().due_in(Duty::Verification) == Some(Duration::ZERO)
+        };
         if !is_new && (self.rounds.is_open() || is_due) {
             memory.unverified = self.health().newest.first().cloned();
         }
@@ -493,6 +498,16 @@ impl Job for AutoBackups {
             );
         }
         uploaded.map(drop)
+    }
+
+    async fn interlude(&self, memory: &mut BackupMemory) {
+        if self.store.is_leader() && self.store.schedule().due_in(Duty::Verification) == Some(Duration::ZERO) {
+            let was_damaged = memory.is_damaged;
+            self.check(false, memory).await;
+            if memory.is_damaged && !was_damaged {
+                self.store_changed.notify_one();
+            }
+        }
     }
 
     fn retry_limit(&self) -> Duration {

@@ -58,6 +58,11 @@ pub trait Job {
     /// Uploads what is new.
     fn round(&self, memory: &mut Self::Memory) -> impl Future<Output = Result<(), RoundError>> + Send;
 
+    /// Does work that must not overlap with a round.
+    fn interlude(&self, _memory: &mut Self::Memory) -> impl Future<Output = ()> + Send {
+        async {}
+    }
+
     /// Completes when the next round should start early.
     fn wanted(&self) -> impl Future<Output = ()> + Send {
         std::future::pending()
@@ -95,6 +100,8 @@ pub struct Publisher<T> {
     pub(crate) store_changed: Notify,
     /// Requests for an immediate round. Only a round that succeeds serves them.
     pub(crate) rounds: Requests,
+    /// Requests for a [`Job::interlude`].
+    pub(crate) interludes: Requests,
 }
 
 /// What the two publishers of a node have in common.
@@ -122,6 +129,7 @@ impl<T> Publisher<T> {
             health,
             store_changed: Notify::new(),
             rounds: Requests::default(),
+            interludes: Requests::default(),
         }
     }
 
@@ -234,6 +242,12 @@ where
                 () = self.rounds.wanted() => true,
                 () = self.wanted() => true,
                 () = sleep_until(due) => false,
+                () = self.interludes.wanted() => {
+                    // Served first, so that a panic doesn't leave the request open.
+                    self.interludes.serve(self.interludes.count());
+                    self.interlude(&mut memory).await;
+                    continue;
+                }
             };
             if is_wanted || Instant::now() >= next {
                 next = Instant::now() + interval;

@@ -50,6 +50,11 @@ pub(crate) struct UploadError {
 }
 
 impl PublisherStatus {
+    /// Whether this node leads, and its last round has succeeded.
+    pub(crate) fn is_up_to_date(&self) -> bool {
+        !self.newest.is_empty() && self.error.is_none()
+    }
+
     /// Asserts after each round that a node that isn't the leader monitors no objects, because what it remembers
     /// belongs to an earlier term. This is only a debug assertion: in production, stopping the node would do more harm
     /// than the mistake.

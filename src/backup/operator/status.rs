@@ -25,9 +25,23 @@ impl AutoBackups {
             // The cluster still has members of an earlier release, so only an upper bound is known.
             return self.archiver().map_or(self.age(), |archiver| archiver.age()).unwrap_or_default();
         }
-        let unsaved = (times.unsaved_ms > 0).then(|| UnixTime::from_millis(times.unsaved_ms));
-        let lost = self.lost_since().map(|time| time.max(UnixTime::from_millis(times.scheduled_ms)));
-        self.since(unsaved).max(self.since(lost)).unwrap_or_default()
+        let oldest_ms = [times.unsaved_ms, self.lost_ms()].into_iter().filter(|ms| *ms > 0).min();
+        self.since(oldest_ms.map(UnixTime::from_millis)).unwrap_or_default()
+    }
+
+    /// Returns the time from which the object store lacks writes that were uploaded, or 0. What an earlier leader has found
+    /// stands until this one has seen for itself that nothing is missing.
+    pub(crate) fn lost_ms(&self) -> u64 {
+        let schedule = self.store.schedule();
+        let is_sound = match self.archiver() {
+            Some(archiver) => archiver.health().is_up_to_date() && archiver.checked_segments().is_some(),
+            None => self.health().is_up_to_date() && schedule.last(Duty::Verification).error.is_empty(),
+        };
+        match self.lost_since() {
+            Some(time) => time.as_millis().max(self.store.archive().times().scheduled_ms),
+            None if is_sound => 0,
+            None => schedule.last(Duty::LossReport).position,
+        }
     }
 
     /// If this leader knows that the object store lacks writes that were uploaded, returns up to when it has them, or 0.

@@ -203,6 +203,10 @@ impl Narrower {
                     check(&report, &kept)
                         .map_err(|why| refused(format!("write {} can't go back, because {why}", stretch.first)))?;
                     kept.add_kept(&report);
+                    // The rows that it has deleted are all back, so no other row can have their rowids.
+                    if report.is_complete() && self.narrowing.tables.is_empty() {
+                        continue;
+                    }
                 }
                 since |= stretch.deletions;
             }

@@ -138,8 +138,8 @@ impl Worker for Attester {
             .then_some(interval)
     }
 
-    fn run(self: Arc<Self>, _: Duty, last: DutyRecord) -> Option<BoxFuture<'static, Outcome>> {
-        Some(Box::pin(async move { self.inspect_on_schedule(last.position as u32 + 1).await }))
+    fn run(self: Arc<Self>, _: Duty, last: DutyRecord) -> BoxFuture<'static, Outcome> {
+        Box::pin(async move { self.inspect_on_schedule(last.position as u32 + 1).await })
     }
 }
 

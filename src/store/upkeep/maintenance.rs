@@ -43,8 +43,8 @@ impl Worker for Maintenance {
         (!interval.is_zero() && self.0.is_ready()).then_some(interval)
     }
 
-    fn run(self: Arc<Self>, duty: Duty, _: DutyRecord) -> Option<BoxFuture<'static, Outcome>> {
-        Some(Box::pin(async move { maintain(&self.0, duty).await }))
+    fn run(self: Arc<Self>, duty: Duty, _: DutyRecord) -> BoxFuture<'static, Outcome> {
+        Box::pin(async move { maintain(&self.0, duty).await })
     }
 }
 

@@ -26,12 +26,12 @@ use rqlite_db::command::{DutyRecord, Kind, Saved, Settings};
 use rqlite_raft::observed::Observed;
 use rule::Facts;
 
-pub use rule::{Duty, Outcome, Progress};
+pub use rule::{Duty, FINDINGS_MAX, Outcome, Progress};
 
 /// How often the leader looks for duties whose interval has changed, and retries what had to be postponed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A node that has just started gets this long to catch up, before a duty counts as overdue.
+/// A duty that is late, for example after a shutdown, gets this long to succeed before it counts as overdue.
 const CATCH_UP_TIME: Duration = Duration::from_secs(600);
 
 /// Does a duty.
@@ -39,9 +39,8 @@ pub trait Worker: Send + Sync {
     /// Returns the time between two runs, or `None` while there is nothing to do.
     fn interval(&self, duty: Duty) -> Option<Duration>;
 
-    /// Returns one run, which continues from the `last` one. `None` means that the worker has to fit the duty between its
-    /// other work. It then calls [`Schedule::due_in`] and [`Schedule::record`] itself.
-    fn run(self: Arc<Self>, duty: Duty, last: DutyRecord) -> Option<BoxFuture<'static, Outcome>>;
+    /// Returns one run, which continues from the `last` one.
+    fn run(self: Arc<Self>, duty: Duty, last: DutyRecord) -> BoxFuture<'static, Outcome>;
 }
 
 pub struct Schedule {
@@ -61,6 +60,8 @@ pub(crate) struct Offered {
     worker: Arc<dyn Worker>,
     scope: String,
     since: Instant,
+    /// Since when this leader has been trying to do it.
+    due_since: Option<Instant>,
     running: Option<AbortHandle>,
 }
 
@@ -79,7 +80,7 @@ impl Drop for Offer {
 impl Schedule {
     /// Lets `worker` do a `duty` whenever this node leads. For `scope`, see [`DutyRecord::scope`].
     pub fn offer(self: &Arc<Self>, duty: Duty, scope: &str, worker: Arc<dyn Worker>) -> Offer {
-        let offered = Offered { worker, scope: scope.into(), since: Instant::now(), running: None };
+        let offered = Offered { worker, scope: scope.into(), since: Instant::now(), due_since: None, running: None };
         assert!(self.offers.lock().insert(duty, offered).is_none(), "{duty:?} would have two workers");
         self.wake();
         Offer(self.clone(), duty)
@@ -116,8 +117,12 @@ impl Schedule {
 
     /// Returns the duties that are overdue, each with the time since its last success.
     pub fn overdue(&self) -> Vec<(Duty, Duration)> {
-        let duties = self.offered(|offered| offered.since.elapsed() >= CATCH_UP_TIME);
-        duties.into_iter().filter_map(|duty| Some((duty, self.facts(duty)?.overdue(self.world.clock.now())?))).collect()
+        let stuck = self.offered(|offered| offered.due_since.is_some_and(|since| since.elapsed() >= CATCH_UP_TIME));
+        let duties = self
+            .offered(|_| true)
+            .into_iter()
+            .filter(|duty| stuck.contains(duty) || !self.last(*duty).error.is_empty());
+        duties.filter_map(|duty| Some((duty, self.facts(duty)?.overdue(self.world.clock.now())?))).collect()
     }
 
     /// Returns `store.duties` in `/status`.
@@ -163,8 +168,13 @@ impl Schedule {
         loop {
             let is_leader = self.leadership.is_leader();
             let mut pause = POLL_INTERVAL;
-            for duty in self.offered(|offered| is_leader && offered.running.is_none()) {
-                match self.due_in(duty) {
+            for duty in self.offered(|offered| offered.running.is_none()) {
+                let due_in = if is_leader { self.due_in(duty) } else { None };
+                if let Some(offered) = self.offers.lock().get_mut(&duty) {
+                    offered.due_since =
+                        (due_in == Some(Duration::ZERO)).then(|| offered.due_since.unwrap_or_else(Instant::now));
+                }
+                match due_in {
                     Some(Duration::ZERO) => running.extend(self.start(duty)),
                     Some(time) => pause = pause.min(time),
                     None => {}
@@ -181,7 +191,7 @@ impl Schedule {
 
     fn start(&self, duty: Duty) -> Option<impl Future> {
         let worker = self.offers.lock().get(&duty)?.worker.clone();
-        let run = worker.run(duty, self.last(duty))?;
+        let run = worker.run(duty, self.last(duty));
         let (run, handle) = abortable(async move {
             let began = Instant::now();
             match run.await {

@@ -28,7 +28,7 @@ use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{self as objects, Bucket};
 use rqlite_store::points::DatedEntry;
-use rqlite_store::schedule::{Duty, Progress};
+use rqlite_store::schedule::{Duty, FINDINGS_MAX, Progress};
 
 /// The time between two checks is this many upload intervals, but at most `CHECK_INTERVAL_MAX`. The guide promises that
 /// a gap is found within a minute, and this limit leaves some seconds for the check itself.
@@ -40,6 +40,9 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(45);
 /// each thousand listed names.
 const SEGMENTS_SHORT_MAX: usize = 1_000;
 const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+
+/// Shortest time between two scheduled checks, while gaps come or go.
+const FINDINGS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A check of older spans ends with the span in which it reaches this many segments. The next check continues from
 /// there.
@@ -93,7 +96,11 @@ impl Archiver {
         *shared.lock().await = GapWatch::default();
         self.record_gaps(Gaps::default());
         loop {
-            drop(timeout(interval, self.job.checks.wanted()).await);
+            // What an earlier leader has found is confirmed or cleared as soon as this one has a timeline.
+            let has_findings = self.gaps() > 0 || self.store.schedule().last(Duty::LossReport).position > 0;
+            let is_urgent =
+                has_findings && self.checked_segments().is_none() && self.upkeep_error(Upkeep::Check).is_none();
+            drop(timeout(if is_urgent { every } else { interval }, self.job.checks.wanted()).await);
             let asked = self.job.checks.count();
             let mut watch = shared.lock().await;
             let is_due = pace.is_due()
@@ -125,8 +132,13 @@ impl Archiver {
 
     /// Returns the time between two scheduled checks of the older spans.
     pub(crate) fn gap_search_interval(&self) -> Duration {
+        let last = self.store.schedule().last(Duty::GapSearch);
+        // The next leader should know of a gap that the frequent check has found.
+        if last.error.is_empty() && last.findings.len() != self.broken_spans().min(FINDINGS_MAX) {
+            return FINDINGS_INTERVAL;
+        }
         let [_, last_write, _] = self.restorable();
-        let is_written = last_write.as_millis() > self.store.schedule().last(Duty::GapSearch).ran_ms;
+        let is_written = last_write.as_millis() > last.ran_ms;
         if is_written && self.checked_segments() > Some(SEGMENTS_SHORT_MAX) { FULL_CHECK_INTERVAL } else { DAY }
     }
 
@@ -134,8 +146,8 @@ impl Archiver {
     pub(crate) async fn search_gaps(&self, watch: &SharedWatch, position: u64) -> Result<Progress, Error> {
         let mut watch = watch.lock().await;
         let position = self.check(&mut watch, Some(position)).await?;
-        let broken = watch.spans.iter().rev().filter(|(_, span)| span.extent.gap.is_some());
-        Ok(Progress { position, is_unfinished: false, findings: broken.map(|(index, _)| index.to_string()).collect() })
+
+        Ok(Progress { position, is_unfinished: false, findings: watch.broken().map(u64::to_string).collect() })
     }
 
     /// Returns the index from which on this node can decrypt the timeline. After a change of keys, an operator may keep
@@ -317,6 +329,11 @@ impl GapWatch {
         self.spans.get(&index).map_or(is_faulty || self.suspects.contains(&index), |span| span.is_faulty != is_faulty)
     }
 
+    /// Returns the indexes of the spans that have a gap, the newest first.
+    fn broken(&self) -> impl Iterator<Item = &u64> {
+        self.spans.iter().rev().filter(|(_, span)| span.extent.gap.is_some()).map(|(index, _)| index)
+    }
+
     fn segments(&self) -> usize {
         self.spans.values().map(|span| span.segments).sum()
     }
@@ -353,6 +370,7 @@ impl GapWatch {
             unbroken_from: None,
             unsound: self.soundness.unsound(),
             segments: Some(self.segments()),
+            broken_spans: self.broken().count(),
         };
         (gaps, coverage.stretches.last().map(|(first, _)| *first))
     }

@@ -32,6 +32,7 @@ use rqlite_store::archive::ArchiveProgress;
 pub use rqlite_store::archive::has_begun;
 use rqlite_store::ids::TimelineId;
 use rqlite_store::points::{DatedEntry, TimelineEntry};
+use rqlite_store::schedule::Duty;
 
 /// Bytes of entries in a segment, before compression. A segment ends with the entry that reaches this size.
 pub const SEGMENT_BYTES: usize = 8 << 20;
@@ -125,6 +126,8 @@ pub(crate) struct Gaps {
     pub(crate) unsound: BTreeSet<ObjectId>,
     /// The number of segments that were checked. `None` before the first check.
     pub(crate) segments: Option<usize>,
+    /// The number of spans that have a gap.
+    pub(crate) broken_spans: usize,
 }
 
 /// What a leader remembers between rounds.
@@ -260,6 +263,10 @@ impl Archiver {
         status.proved = range.and_then(|range| range.proved);
     }
 
+    pub(crate) fn broken_spans(&self) -> usize {
+        self.archive_status().gaps.broken_spans
+    }
+
     pub(crate) fn checked_segments(&self) -> Option<usize> {
         self.archive_status().gaps.segments
     }
@@ -304,7 +311,14 @@ impl Archiver {
     /// Returns the number of gaps in the timeline, and of named recovery points that are lost.
     pub fn gaps(&self) -> usize {
         let status = self.archive_status();
-        status.gaps.reasons.len() + status.lost_names.len()
+        // Until its first check, a leader repeats what the one before has found.
+        let is_checked = status.gaps.segments.is_some();
+        let gaps = if is_checked {
+            status.gaps.reasons.len()
+        } else {
+            self.store.schedule().last(Duty::GapSearch).findings.len()
+        };
+        gaps + status.lost_names.len()
     }
 
     /// Notes that the archive has everything that was written until `time`.

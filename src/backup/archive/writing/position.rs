@@ -56,6 +56,7 @@ impl Archiver {
                     None => "this node's log doesn't continue it".into(),
                 },
             };
+            self.health().has_lost_objects = true;
             tracing::warn!(
                 "the log archive can't continue timeline {timeline}, which ends at log entry {archived} or later, and begins another one: \
                  {why}. What was written in between can't be restored"

@@ -140,6 +140,7 @@ fn describe(api: &Api, registry: &mut Registry) {
         registry.register_with_unit("node_silence", help, Unit::Seconds, silence);
     }
     if let Some(backups) = api.backups() {
+        backups.count_ages();
         let help = "Age of the oldest acknowledged write that the object store lacks, or 0: what a loss of all nodes would cost";
         registry.register_with_unit(
             "unsaved_writes_age",

@@ -150,6 +150,11 @@ struct FoundWrites {
 /// bounds of a range, or if the other parameters leave no doubt (`may_be_all`).
 async fn find_writes(call: &Call, text: &str, may_be_all: bool) -> Result<FoundWrites, Failure> {
     let refuse = |why: &str| Err(Failure::invalid(why));
+    // `/db/log` names both ends of an older range with their timeline.
+    let text = &text.split_once('/').map_or(text.into(), |(timeline, _)| text.replace(&format!("..{timeline}/"), ".."));
+    if text.split_once("..").is_some_and(|(_, last)| last.contains('/')) {
+        return refuse("write: a range lies within one timeline; undo its part in each, the newest first");
+    }
     let Some(mut writes) = Writes::parse(text) else {
         return refuse("write must be the index of a write, as in /db/log, or a range such as 57..90");
     };

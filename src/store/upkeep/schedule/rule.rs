@@ -14,7 +14,7 @@ const LATENESS_MIN: Duration = Duration::from_secs(3600);
 
 /// Limits of a record. All records together have to fit into the gzip header of a base backup.
 const ERROR_BYTES_MAX: usize = 1000;
-const FINDINGS_MAX: usize = 64;
+pub const FINDINGS_MAX: usize = 64;
 
 /// The work that a leader does periodically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,6 +33,9 @@ pub enum Duty {
     GapSearch,
     /// Removes from the log archive what has expired.
     Retention,
+    /// Notes when uploaded writes are lost from the object store, and when they are replaced. Its position is the time from
+    /// which they are lost, or 0.
+    LossReport,
 }
 
 impl Duty {
@@ -47,6 +50,7 @@ impl Duty {
             Self::Scrub => "scrub",
             Self::GapSearch => "gap_search",
             Self::Retention => "retention",
+            Self::LossReport => "loss_report",
         }
     }
 }
@@ -56,7 +60,8 @@ impl Duty {
 pub enum Outcome {
     Done(Progress),
     Failed(String),
-    /// The node wasn't able to try, for example because it has lost its quorum. That doesn't count as a run.
+    /// There is nothing to record, for example because the node has lost its quorum. If the duty is still due, it soon runs
+    /// again.
     Postponed,
 }
 
