@@ -163,9 +163,15 @@ impl Record {
         last: EntryId,
         stamp: &str,
     ) -> Result<bool, Forked> {
-        let is_due = self.announce(leader, place, last.index)?;
+        let mut is_due = self.announce(leader, place, last.index)?;
         let at = self.position(&leader.cluster, place).expect("it is announced");
-        let stamps = &mut self.sources[at].backups;
+        let Source { history, backups: stamps, .. } = &mut self.sources[at];
+        // A segment needn't announce further writes of a run, because its name can be taken only once. But a copy of the disk
+        // could take the full backups over during this upload, and then neither log would explain them.
+        if !history.at(history.known).contains(&leader.history.at(last)) {
+            *history = leader.history.clone();
+            is_due = true;
+        }
         let is_new = !stamps.iter().any(|known| known == stamp);
         if is_new {
             stamps.truncate(1);
@@ -215,5 +221,29 @@ impl Record {
             source.status = if is_own { Status::Open } else { Status::SetAside };
         }
         self.began_anew.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_of_the_disk_cannot_take_over_during_the_upload_of_a_write_that_it_lacks() {
+        let at = |term, index| EntryId { term, index };
+        let leader = |record: &Record, process: &str, written: u64, applied: EntryId| {
+            let runs = Some(vec![archive::Run { id: 7, term: 1, first: 3, written, end: written }]);
+            let cluster = ClusterId::parse("c").unwrap();
+            record.leader(
+                &Descent { cluster, origin: Origin::default(), runs, applied, backup_location: String::new() },
+                process,
+            )
+        };
+        let mut record = Record::default();
+        for index in [3, 11] {
+            let original = leader(&record, "original", index, at(1, index));
+            assert_eq!(record.announce_backup(&original, &Place::Backups, at(1, index), ""), Ok(true));
+        }
+        assert_eq!(record.own_source(&leader(&record, "copy", 3, at(2, 4)), &Place::Backups), Err(Forked));
     }
 }
