@@ -59,14 +59,14 @@ impl Shadow {
     }
     pub(crate) async fn first_half(&self, pass: &Pass<'_>) {
         let buckets = [self.bucket(None, false), self.bucket(None, true)];
-        let (old, half) = &mut *self.old.lock().await;
+        let (old, half) = &mut *self.old.try_lock().unwrap();
         old.watch.at = Some(pass.policy.instant);
         let is_full = self.tape.lock().is_full;
         *half = old.retire(&scope(pass, &buckets), is_full).await.ok();
     }
     pub(crate) async fn second_half(&self, pass: &Pass<'_>, new: &Collector) {
         let buckets = [self.bucket(None, false), self.bucket(None, true)];
-        let (old, half) = &mut *self.old.lock().await;
+        let (old, half) = &mut *self.old.try_lock().unwrap();
         let Some(half) = half.take() else { return eprintln!("PLAN old failed") };
         old.swept_at = (self.tape.lock().swept_at == new.swept_at).then(Instant::now);
         let result = old.remove(&scope(pass, &buckets), &half).await.map(drop);
@@ -169,20 +169,44 @@ impl Bucket for Taped {
         unreachable!()
     }
     fn list_under(&self, directory: &str, after: &str) -> Listing {
-        let (this, directory, after) = (self.clone(), directory.to_string(), after.to_string());
-        let listing = async move {
-            let is_asked = |name: &String| name.starts_with(&directory) && *name > after;
-            if let Some(real) = &this.real {
-                let found: Vec<_> = real.list_under(&directory, &after).try_collect().await?;
-                let mut tape = this.tape.lock();
-                tape.listed.retain(|name, _| !is_asked(name));
-                tape.listed.extend(found.into_iter().map(|it| (it.name.clone(), it)));
-            }
-            Ok::<_, Error>(stream::iter(Vec::from_iter(
-                this.tape.lock().listed.values().filter(|it| is_asked(&it.name)).cloned().map(Ok),
-            )))
+        let (tape, prefix, mut after) = (self.tape.clone(), directory.to_string(), after.to_string());
+        let Some(real) = &self.real else {
+            return stream::iter(Vec::from_iter(
+                tape.lock()
+                    .listed
+                    .values()
+                    .filter(|it| it.name.starts_with(&prefix) && it.name > after)
+                    .cloned()
+                    .map(Ok),
+            ))
+            .boxed();
         };
-        stream::once(listing).try_flatten().boxed()
+        let mut listing = real.list_under(directory, &after);
+        stream::poll_fn(move |cx| {
+            listing.poll_next_unpin(cx).map(|next| {
+                if let Ok(found) = next.clone().transpose() {
+                    let listed = &mut tape.lock().listed;
+                    listed.retain(|name, _| {
+                        !name.starts_with(&prefix) || *name <= after || found.as_ref().is_some_and(|it| *name > it.name)
+                    });
+                    if let Some(found) = found {
+                        after = found.name.clone();
+                        listed.insert(after.clone(), found);
+                    }
+                }
+                next
+            })
+        })
+        .boxed()
+    }
+    fn head_all<'a: 'z, 'b: 'z, 'z>(&'a self, names: &'b [String]) -> Later<'z, Vec<Option<ObjectInfo>>> {
+        Box::pin(async move {
+            let found = self.real.as_ref().unwrap().head_all(names).await;
+            for (at, name) in names.iter().enumerate() {
+                self.tape.lock().heads.insert(name.clone(), found.clone().map(|all| all[at].clone()));
+            }
+            found
+        })
     }
     fn remove<'a: 'z, 'b: 'z, 'z>(&'a self, name: &'b str) -> Later<'z, ()> {
         Box::pin(async move {

@@ -25,7 +25,7 @@ pub(crate) struct Surveyed {
     pub directory: String,
     /// `None` if its first base backup was never completed, so that it has nothing but pages.
     pub recorded: Option<TimelineRecord>,
-    /// Since when this process has known the recorded time of its end.
+    /// Since when this process has known its standing, and the recorded time of its end.
     pub end_seen_at: Instant,
     /// The base backups among them are in the order of their indexes.
     pub roots: Vec<Root>,
@@ -105,7 +105,7 @@ impl Survey {
         }
         for (timeline, recorded) in self.timelines.iter_mut().zip(recorded) {
             let earlier = timeline.recorded.replace(TimelineRecord::clone(recorded)).unwrap_or_default();
-            if earlier.ended_ms != recorded.ended_ms {
+            if (earlier.ended_ms, earlier.standing) != (recorded.ended_ms, recorded.standing) {
                 timeline.end_seen_at = Instant::now();
             }
             if earlier.roots != recorded.roots || timeline.directory == growing {
