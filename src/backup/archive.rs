@@ -25,14 +25,11 @@
 //!   remove.
 
 pub(crate) mod checks;
-mod garbage; //SHADOW
 pub mod names;
-mod needed; //SHADOW
 pub mod pages;
 pub(crate) mod restoring;
 pub(crate) mod retention;
 pub mod settings;
-mod shadow; //SHADOW
 pub mod timelines;
 pub(crate) mod view;
 pub(crate) mod writing;

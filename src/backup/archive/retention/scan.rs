@@ -147,11 +147,8 @@ impl Archiver {
             instant: Instant::now(),
         };
         let plain = self.location.unencrypted().open(&self.http)?;
-        let (shadow, plain) = self.job.shadow.begin(bucket, plain, collector, &policy); //SHADOW
-        let bucket = &shadow; //SHADOW
         let mut pass = Pass { bucket, plain: &*plain, archive, manifest: &manifest, policy, is_dry_run: false };
         let copied = collector.copy_roots(&mut pass).await?;
-        self.job.shadow.first_half(&pass).await; //SHADOW
         let mut recorded = Manifest::clone(&manifest);
         copied.record(&mut recorded);
         let failure = if recorded == *manifest {
@@ -168,7 +165,6 @@ impl Archiver {
             return Err(failure);
         }
         let removed = collector.remove(&pass, &copied).await?;
-        self.job.shadow.second_half(&pass, collector).await; //SHADOW
         let mut copies = Vec::new();
         for (cluster, backup) in &manifest.backups {
             let of_cluster = Vec::from_iter(manifest.timelines.iter().filter(|recorded| recorded.cluster == *cluster));

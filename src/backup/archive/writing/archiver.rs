@@ -70,7 +70,6 @@ pub struct LogArchive {
     wanted_change: AtomicU64,
     archive_status: Mutex<ArchiveStatus>,
     pub(crate) collector: Mutex<Collector>,
-    pub(crate) shadow: crate::archive::shadow::Shadow, //SHADOW
     /// What [`Archiver::directory`] was at the last scan of this process.
     pub(crate) scanned: Mutex<Option<Option<String>>>,
 }
@@ -212,7 +211,6 @@ impl LogArchive {
             archive_status: Mutex::default(),
             collector: Mutex::default(),
             scanned: Mutex::default(),
-            shadow: Default::default(), //SHADOW
         }
     }
 }
