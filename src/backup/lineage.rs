@@ -1,7 +1,7 @@
 //! Decides which state in an object store a recovery takes, by one rule:
 //!
-//! *A recovery takes the one source whose history contains every client's write in the store, leaving out sources that a
-//! person has set aside. If there is no such source, it refuses, and lists the candidates.*
+//! *A recovery takes the one source whose history contains every client's write in the store, leaving out sources that
+//! a person has set aside. If there is no such source, it refuses, and lists the candidates.*
 //!
 //! A *source* is a timeline of the log archive, or the full backups that one cluster makes under one name. The leaders
 //! describe their sources in the *record*, a small object without encryption.

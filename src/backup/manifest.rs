@@ -1,11 +1,11 @@
 //! The manifest: one small object that says which base backups and full backups exist, and which keys they need.
 //!
-//! Listings can lag, and a copy of a bucket may lose all metadata. Neither can therefore decide where a timeline ends, or
-//! what retention may remove. Instead, the leaders record these facts in the manifest ([`keeper`]). They write it
+//! Listings can lag, and a copy of a bucket may lose all metadata. Neither can therefore decide where a timeline ends,
+//! or what retention may remove. Instead, the leaders record these facts in the manifest ([`keeper`]). They write it
 //! conditionally, and only after the objects that it names.
 //!
-//! The manifest describes each timeline, and has one without a name for each cluster that makes only full backups. It is encrypted like the
-//! backups. `docs/reference/archive-format.md` describes its fields.
+//! The manifest describes each timeline, and has one without a name for each cluster that makes only full backups. It
+//! is encrypted like the backups. `docs/reference/archive-format.md` describes its fields.
 
 pub(crate) mod keeper;
 mod standing;
@@ -42,13 +42,14 @@ pub(crate) struct TimelineRecord {
     /// Empty if the cluster makes only full backups.
     pub timeline: String,
     pub standing: Standing,
-    /// The state that the timeline began with, as an [`identity::Origin`] formatted as a string. Empty if it began without
-    /// data.
+    /// The state that the timeline began with, as an [`identity::Origin`] formatted as a string. Empty if it began
+    /// without data.
     pub origin: String,
-    /// When the timeline was replaced, or was last known to be in use beside the current one, in milliseconds since 1970.
+    /// When the timeline was replaced, or was last known to be in use beside the current one, in milliseconds since
+    /// 1970.
     pub ended_ms: u64,
-    /// Whether the manifest has recorded the timeline from its beginning, so that retention may remove it. Otherwise only
-    /// `-prune` removes it.
+    /// Whether the manifest has recorded the timeline from its beginning, so that retention may remove it. Otherwise
+    /// only `-prune` removes it.
     pub is_managed: bool,
     /// A process that has written to the timeline. Empty if only earlier releases have written to it, which
     /// don't know about shared pages.

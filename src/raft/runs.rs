@@ -1,8 +1,8 @@
 //! Which log entries were writes of clients. A recovery compares clusters by this (`docs/design/recovery.md`).
 //!
 //! A *run* consists of the writes of one term, and has a random id. Two nodes that start from copies of one disk go on
-//! with the same cluster id, terms and indexes, but each begins a run of its own. A run's id and an index therefore name
-//! one write in the world.
+//! with the same cluster id, terms and indexes, but each begins a run of its own. A run's id and an index therefore
+//! name one write in the world.
 
 use std::sync::Arc;
 

@@ -90,8 +90,8 @@ pub(crate) async fn timeline(bucket: &dyn Bucket, recorded: &Timeline) -> Result
     complete(bucket, Timeline::open(bucket, &recorded.directory).await?, recorded).await
 }
 
-/// Like [`timeline`], for a leader that gives its timeline up if that has no base backup. This leaves a gap for good, and
-/// without conditional writes, the manifest may lack a new timeline too. So the listing gets time to catch up.
+/// Like [`timeline`], for a leader that gives its timeline up if that has no base backup. This leaves a gap for good,
+/// and without conditional writes, the manifest may lack a new timeline too. So the listing gets time to catch up.
 pub(crate) async fn timeline_to_continue(bucket: &dyn Bucket, recorded: &Timeline) -> Result<Timeline, Error> {
     let found = timeline(bucket, recorded).await?;
     if !found.bases.is_empty() {
@@ -101,15 +101,15 @@ pub(crate) async fn timeline_to_continue(bucket: &dyn Bucket, recorded: &Timelin
     timeline(bucket, recorded).await
 }
 
-/// Like [`timeline`], for the search for gaps. It leaves out the base backups that aren't listed yet, because the segments
-/// before them may not be listed either.
+/// Like [`timeline`], for the search for gaps. It leaves out the base backups that aren't listed yet, because the
+/// segments before them may not be listed either.
 pub(crate) async fn timeline_to_check(bucket: &dyn Bucket, recorded: Timeline) -> Result<Timeline, Error> {
     timeline(bucket, &Timeline { bases: Vec::new(), ..recorded }).await
 }
 
-/// Adds the base backups that the manifest has `recorded` to those that are `listed`. A kept base backup is added even if
-/// it is missing, so that its loss is reported. Unlike the others, its state can't be reached by replaying the log from an
-/// older base backup.
+/// Adds the base backups that the manifest has `recorded` to those that are `listed`. A kept base backup is added even
+/// if it is missing, so that its loss is reported. Unlike the others, its state can't be reached by replaying the log
+/// from an older base backup.
 pub(crate) async fn complete(
     bucket: &dyn Bucket,
     mut listed: Timeline,

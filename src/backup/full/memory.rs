@@ -44,7 +44,8 @@ pub struct BackupMemory {
     pub(crate) known: Option<DatabaseState>,
     /// When the newest backup was made, if that is known.
     pub(crate) made_at: Option<UnixTime>,
-    /// When the leader last tried to examine the object store (see `src/backup/access/store_checks.rs`), successfully or not.
+    /// When the leader last tried to examine the object store (see `src/backup/access/store_checks.rs`), successfully
+    /// or not.
     pub(crate) examined: Option<Instant>,
     /// Whether the daily upload volume was logged.
     pub(crate) has_logged_volume: bool,

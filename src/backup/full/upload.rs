@@ -156,8 +156,8 @@ impl<'a> Upload<'a> {
         self.examine(Place::SideBackups).await?.ok_or(RoundError::Forked)
     }
 
-    /// Looks at the newest backup in `place`. Returns `None` if it has writes that this cluster lacks, and that nobody has
-    /// set aside.
+    /// Looks at the newest backup in `place`. Returns `None` if it has writes that this cluster lacks, and that nobody
+    /// has set aside.
     async fn examine(&mut self, place: Place) -> Result<Option<Target>, RoundError> {
         let backups = self.backups;
         let mut view = backups.recorder.refresh().await?;

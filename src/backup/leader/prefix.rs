@@ -1,9 +1,9 @@
 //! Keeps two running clusters from overwriting one full backup. This has no part in what a recovery takes.
 //!
-//! The cluster that makes its full backups under the name in the settings, `NAME`, *holds* that name, and keeps rewriting a
-//! small object beside them: the *heartbeat*. Any other cluster makes its backups under `NAME.CLUSTER`. The name is free
-//! when its holder has stopped cleanly, or when the heartbeat has stayed the same for a while. Times of different
-//! machines are never compared, because clocks may be wrong.
+//! The cluster that makes its full backups under the name in the settings, `NAME`, *holds* that name, and keeps
+//! rewriting a small object beside them: the *heartbeat*. Any other cluster makes its backups under `NAME.CLUSTER`. The
+//! name is free when its holder has stopped cleanly, or when the heartbeat has stayed the same for a while. Times of
+//! different machines are never compared, because clocks may be wrong.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -35,7 +35,8 @@ impl BackupDuties {
             (Duty::Retention, Some(archiver)) => return archiver.scan_on_schedule().await,
             (Duty::LossReport, _) => Ok(Progress { position: self.backups.lost_ms(), ..Progress::default() }),
             (Duty::Verification, _) => {
-                // A backup must not be replaced while it is read back. So the publisher does that between two rounds, and records it.
+                // A backup must not be replaced while it is read back. So the publisher does that between two rounds,
+                // and records it.
                 self.backups.interludes.ask().await;
                 return Outcome::Postponed;
             }
@@ -60,7 +61,8 @@ impl Worker for BackupDuties {
             Duty::LossReport => {
                 (backups.lost_ms() != backups.store.schedule().last(duty).position).then_some(Duration::ZERO)
             }
-            // Whether a full backup is due depends on the backup in the object store. The schedule only keeps its record.
+            // Whether a full backup is due depends on the backup in the object store. The schedule only keeps its
+            // record.
             Duty::FullBackup | Duty::Optimize | Duty::Vacuum | Duty::Inspection => None,
         }
     }

@@ -21,8 +21,8 @@ const CLUSTERS_MAX: usize = 3;
 /// A set of writes, with one bit for each.
 type Numbers = u32;
 
-/// A kill needs no step, because a killed cluster is one that takes no more steps, or restarts. A failover and a change of
-/// keys are restarts, as far as the record goes.
+/// A kill needs no step, because a killed cluster is one that takes no more steps, or restarts. A failover and a change
+/// of keys are restarts, as far as the record goes.
 #[derive(Clone, Copy, Debug)]
 enum Step {
     Write(usize),
@@ -292,8 +292,8 @@ impl World {
     }
 }
 
-/// Checks all histories that continue `world` by up to `depth` steps, and returns their number. `seen` has that number for
-/// the states that were reached before.
+/// Checks all histories that continue `world` by up to `depth` steps, and returns their number. `seen` has that number
+/// for the states that were reached before.
 fn explore(world: &World, depth: u32, rule: Rule, seen: &mut BTreeMap<u64, u64>) -> Result<u64, String> {
     if depth == 0 {
         return Ok(1);

@@ -51,8 +51,8 @@ struct Counted {
 }
 
 impl Evidence {
-    /// Describes `source` as against the `others`. With `by_point`, the setting is one that also takes a source that is set
-    /// aside.
+    /// Describes `source` as against the `others`. With `by_point`, the setting is one that also takes a source that is
+    /// set aside.
     pub(crate) async fn describe(
         &self,
         bucket: &dyn Bucket,
@@ -116,7 +116,8 @@ impl Evidence {
     }
 }
 
-/// Returns the setting that selects the full backup `name` of `source`, even after one of the `others` has taken its place.
+/// Returns the setting that selects the full backup `name` of `source`, even after one of the `others` has taken its
+/// place.
 fn setting_for(source: &Source, name: &str, others: &[Writes]) -> String {
     let cluster = &source.cluster;
     let shares_id = others.iter().any(|other| other.reach.last().is_some_and(|mark| *mark.run == **cluster));

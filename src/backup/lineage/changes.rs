@@ -14,8 +14,8 @@ use rqlite_store::points::EntryId;
 /// Number of inherited runs that a history keeps, beside those in which an open source ends.
 const INHERITED_MAX: usize = 64;
 
-/// Number of sources that stay open although a later source has all their writes. A cluster may have been in the middle of an
-/// upload when its successor began, and a recovery finds that upload only in an open source.
+/// Number of sources that stay open although a later source has all their writes. A cluster may have been in the middle
+/// of an upload when its successor began, and a recovery finds that upload only in an open source.
 const PREDECESSORS_OPEN: usize = 4;
 
 /// A running cluster, in the terms of the record.
@@ -50,8 +50,8 @@ impl Record {
             history.runs = runs.iter().map(named).collect();
             history.known = applied;
         }
-        // The replicated state and the origin say only what is recent. The rest is carried on from the cluster's sources,
-        // for as long as it is needed to show that this cluster contains another source.
+        // The replicated state and the origin say only what is recent. The rest is carried on from the cluster's
+        // sources, for as long as it is needed to show that this cluster contains another source.
         let last_writes = self.open().flat_map(|source| [source.uploaded().last, source.announced().last]);
         let mut wanted: BTreeSet<RunId> = last_writes.flatten().map(|last| last.run).collect();
         for History { inherited, runs, .. } in self.sources_of(&cluster).map(|source| &source.history) {
@@ -166,8 +166,8 @@ impl Record {
         let mut is_due = self.announce(leader, place, last.index)?;
         let at = self.position(&leader.cluster, place).expect("it is announced");
         let Source { history, backups: stamps, .. } = &mut self.sources[at];
-        // A segment needn't announce further writes of a run, because its name can be taken only once. But a copy of the disk
-        // could take the full backups over during this upload, and then neither log would explain them.
+        // A segment needn't announce further writes of a run, because its name can be taken only once. But a copy of
+        // the disk could take the full backups over during this upload, and then neither log would explain them.
         if !history.at(history.known).contains(&leader.history.at(last)) {
             *history = leader.history.clone();
             is_due = true;
@@ -196,7 +196,8 @@ impl Record {
         Ok(true)
     }
 
-    /// Whether `adopt` in the settings of `leader` is a new decision. Like `cluster`, it is stale once there is a successor.
+    /// Whether `adopt` in the settings of `leader` is a new decision. Like `cluster`, it is stale once there is a
+    /// successor.
     pub(crate) fn may_adopt(&self, leader: &Leader) -> bool {
         let is_successor = |source: &Source| source.history.inherited.of_run(&leader.history.log).is_some();
         let is_leftover = self.has_adopted || self.adopters.contains(&leader.cluster);

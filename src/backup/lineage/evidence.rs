@@ -121,7 +121,8 @@ impl Evidence {
         if let Some(tail) = tail {
             let (changed, last) = match &tail.last {
                 Ok(last) => (tail.state.as_ref().map_or(last.id(), |state| state.changed), last.id()),
-                // The source isn't passed over for being unreadable. If it has the newest writes, the recovery fails on it.
+                // The source isn't passed over for being unreadable. If it has the newest writes, the recovery fails on
+                // it.
                 Err(_) => {
                     let index = tail.highest.max(reached).max(source.reached.unwrap_or_default().index);
                     (EntryId { term, index }, EntryId { term: if term == 0 { u64::MAX } else { term }, index })

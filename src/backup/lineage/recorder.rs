@@ -122,7 +122,8 @@ impl Recorder {
         self.update(&|record, leader| record.announce(leader, place, index)).await.map(drop)
     }
 
-    /// Notes that `place` has the entries up to `last`. A recovery finds them without that, so a failure is only reported.
+    /// Notes that `place` has the entries up to `last`. A recovery finds them without that, so a failure is only
+    /// reported.
     pub(crate) async fn confirm(&self, place: &Place, last: EntryId) {
         drop(self.retry(false, &|record, leader| record.confirm(leader, place, last)).await);
     }

@@ -32,8 +32,8 @@ pub(crate) enum Role {
 /// Applies the rule to `sources`.
 pub(crate) fn decide<'a>(sources: impl Iterator<Item = &'a Source>) -> Verdict<'a> {
     let mut sources: Vec<&Source> = sources.filter(|source| source.reached.is_some()).collect();
-    // Of several sources with all writes, any would do. The last cluster has the newest keys, and its full backup needs no
-    // replay.
+    // Of several sources with all writes, any would do. The last cluster has the newest keys, and its full backup needs
+    // no replay.
     let clusters: Vec<_> = sources.iter().map(|source| &source.cluster).collect();
     sources.sort_by_key(|source| {
         (clusters.iter().position(|cluster| **cluster == source.cluster), source.reached, source.timeline().is_none())
@@ -49,8 +49,8 @@ pub(crate) fn decide<'a>(sources: impl Iterator<Item = &'a Source>) -> Verdict<'
     }
 }
 
-/// Returns those `sources` that no other one contains. Of equal sources, a timeline is preferred, which says more about its
-/// writes.
+/// Returns those `sources` that no other one contains. Of equal sources, a timeline is preferred, which says more about
+/// its writes.
 pub(crate) fn ends(mut sources: Vec<&Source>) -> Vec<&Source> {
     sources.sort_by_key(|source| (source.found.is_none(), source.timeline().is_none()));
     let mut ends: Vec<&Source> = Vec::new();
@@ -85,8 +85,8 @@ impl Record {
         }
     }
 
-    /// Returns the source that makes the choice of `source`'s cluster stale: one that has followed it, or was promoted over
-    /// it.
+    /// Returns the source that makes the choice of `source`'s cluster stale: one that has followed it, or was promoted
+    /// over it.
     pub(crate) fn successor(&self, source: &Source) -> Option<&Source> {
         let writes = source.uploaded();
         let others =

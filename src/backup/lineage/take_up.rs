@@ -9,8 +9,8 @@ use crate::recovery::full_backup;
 use rqlite_store::archive::Descent;
 
 impl Evidence {
-    /// Returns the record with which a leader of this `descent` goes on, and whether it has to be stored. `previous` is the
-    /// record that it has had so far. `is_restore_source` says that it was to start from this location.
+    /// Returns the record with which a leader of this `descent` goes on, and whether it has to be stored. `previous` is
+    /// the record that it has had so far. `is_restore_source` says that it was to start from this location.
     pub(super) fn take_up(
         &self,
         descent: &Descent,

@@ -1,5 +1,5 @@
-//! Makes sources of what the record doesn't account for: the objects of earlier releases, of rqlite, and of accounts that
-//! may not write the record. Nothing says which of their entries are writes, so all count as such.
+//! Makes sources of what the record doesn't account for: the objects of earlier releases, of rqlite, and of accounts
+//! that may not write the record. Nothing says which of their entries are writes, so all count as such.
 
 use super::evidence::Evidence;
 use super::history::History;
@@ -189,8 +189,8 @@ impl Evidence {
                 Err(error) if error.affects_one_object() => Default::default(),
                 first => first?,
             };
-            // If the previous timeline goes on beyond the fork, two copies of a disk have run, and their indexes can't be
-            // compared. The copy that doesn't write the heartbeat counts as a log of its own.
+            // If the previous timeline goes on beyond the fork, two copies of a disk have run, and their indexes can't
+            // be compared. The copy that doesn't write the heartbeat counts as a log of its own.
             if let Some(previous) = listed.iter().find(|other| other.name == first.previous.timeline)
                 && previous.newest_segments(bucket).await?.last().is_some_and(|last| last.index > first.previous.index)
             {

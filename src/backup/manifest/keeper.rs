@@ -1,7 +1,7 @@
 //! Keeps the manifest up to date while this node leads.
 //!
-//! Every update reads the newest manifest, adds everything that this leader knows about its own timeline, and writes the
-//! result if it differs. The next update therefore repairs an update that was lost, and recreates a manifest that
+//! Every update reads the newest manifest, adds everything that this leader knows about its own timeline, and writes
+//! the result if it differs. The next update therefore repairs an update that was lost, and recreates a manifest that
 //! somebody has removed.
 
 use std::collections::BTreeSet;
@@ -101,7 +101,8 @@ struct Source {
 }
 
 impl OwnTimeline {
-    /// Writes these facts into the manifest's entry for the timeline. `writer` names this process, which encrypts to these keys.
+    /// Writes these facts into the manifest's entry for the timeline. `writer` names this process, which encrypts to
+    /// these keys.
     fn state(&self, recorded: &mut TimelineRecord, writer: &str, encrypt_to: Vec<String>) {
         recorded.timeline.clone_from(&self.name);
         if recorded.writer.is_empty() {
@@ -183,8 +184,8 @@ impl Keeper {
         self.facts.lock().known.clone()
     }
 
-    /// Whether this leader has yet to record its timeline. After a failed update, retrying before each upload would delay
-    /// it, so the retries are left to `watch`.
+    /// Whether this leader has yet to record its timeline. After a failed update, retrying before each upload would
+    /// delay it, so the retries are left to `watch`.
     pub(crate) fn is_due(&self) -> bool {
         let facts = self.facts.lock();
         facts.recorded_in != Some(self.store.leadership().term()) && facts.error.is_none()
@@ -195,8 +196,9 @@ impl Keeper {
         self.facts.lock().error.clone()
     }
 
-    /// Whether this cluster may remove what other clusters have left. Having all writes isn't enough: a test copy has them
-    /// for a moment too, and may have a shorter `keep`. But it doesn't get the full backups from a running cluster.
+    /// Whether this cluster may remove what other clusters have left. Having all writes isn't enough: a test copy has
+    /// them for a moment too, and may have a shorter `keep`. But it doesn't get the full backups from a running
+    /// cluster.
     pub(crate) fn tends_others(&self) -> bool {
         self.recorder.role() == Some(Role::Current) && self.prefix.is_held()
     }
@@ -335,8 +337,8 @@ impl Keeper {
         Ok((condition, view))
     }
 
-    /// Called after the manifest was read. A deposed leader's write therefore either comes before its successor's write, or
-    /// fails its condition.
+    /// Called after the manifest was read. A deposed leader's write therefore either comes before its successor's
+    /// write, or fails its condition.
     async fn confirm_leadership(&self) -> Result<(), RoundError> {
         Ok(self.store.archive().archive_progress(QUORUM_TIMEOUT).await.map(drop)?)
     }

@@ -1,4 +1,5 @@
-//! Marks the timelines of the manifest with the result of the [rule](crate::lineage), which tells retention what it may remove.
+//! Marks the timelines of the manifest with the result of the [rule](crate::lineage), which tells retention what it may
+//! remove.
 
 use serde::{Deserialize, Serialize};
 

@@ -110,7 +110,8 @@ impl AutoBackups {
         if !self.capabilities().may_read && self.archiver().is_none() {
             return Ok(());
         }
-        // This cluster has all writes of the store, so a recovery takes a source that has at least those of its own sources.
+        // This cluster has all writes of the store, so a recovery takes a source that has at least those of its own
+        // sources.
         let has_wanted = |is_timeline: bool| {
             let mut own = view.record.open().filter(|source| source.cluster == view.leader.cluster);
             own.any(|source| {

@@ -17,8 +17,8 @@ const OVERRUN_REPORTED: Duration = Duration::from_secs(60);
 const DUTIES: [Duty; 2] = [Duty::FullBackup, Duty::Verification];
 
 impl AutoBackups {
-    /// Returns the age of the oldest acknowledged write that the object store lacks, or zero if it has them all. The age of a
-    /// write that was made during an upload counts from the beginning of that upload.
+    /// Returns the age of the oldest acknowledged write that the object store lacks, or zero if it has them all. The
+    /// age of a write that was made during an upload counts from the beginning of that upload.
     pub fn age_of_unsaved_writes(&self) -> Duration {
         let times = self.store.archive().times();
         if times.scheduled_ms == 0 {
@@ -29,8 +29,8 @@ impl AutoBackups {
         self.since(oldest_ms.map(UnixTime::from_millis)).unwrap_or_default()
     }
 
-    /// Returns the time from which the object store lacks writes that were uploaded, or 0. What an earlier leader has found
-    /// stands until this one has seen for itself that nothing is missing.
+    /// Returns the time from which the object store lacks writes that were uploaded, or 0. What an earlier leader has
+    /// found stands until this one has seen for itself that nothing is missing.
     pub(crate) fn lost_ms(&self) -> u64 {
         let schedule = self.store.schedule();
         let is_sound = match self.archiver() {
@@ -44,7 +44,8 @@ impl AutoBackups {
         }
     }
 
-    /// If this leader knows that the object store lacks writes that were uploaded, returns up to when it has them, or 0.
+    /// If this leader knows that the object store lacks writes that were uploaded, returns up to when it has them, or
+    /// 0.
     fn lost_since(&self) -> Option<UnixTime> {
         self.age()?;
         let [uploaded_at, _] = self.successes();

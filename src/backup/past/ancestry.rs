@@ -1,7 +1,7 @@
 //! Finds the timelines that make up a cluster's past: its own, and those of the clusters that it descends from.
 //!
-//! Other clusters may use the same location, and an ancestor may have gone on after it was copied. Neither belongs to the
-//! past of this cluster.
+//! Other clusters may use the same location, and an ancestor may have gone on after it was copied. Neither belongs to
+//! the past of this cluster.
 
 use crate::access::document;
 use crate::access::unpack::Error;

@@ -124,8 +124,8 @@ pub(crate) fn name_in(name: &str, source: &Source, stamp: &str) -> String {
     if source.place == Place::SideBackups { format!("{name}.{}", source.cluster) } else { name }
 }
 
-/// Returns the backups that may have been made since the last recorded one, which has `stamp`. `was_used` says that one of
-/// our clusters has used the location.
+/// Returns the backups that may have been made since the last recorded one, which has `stamp`. `was_used` says that one
+/// of our clusters has used the location.
 pub(crate) async fn since(
     bucket: &dyn Bucket,
     settings: &Restore,

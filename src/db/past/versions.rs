@@ -77,15 +77,15 @@ impl Versions {
         self.index.lock().versions.len() - 1
     }
 
-    /// Creates a layer over the version `number`. It may only be compared with layers that have the same `reference`: an
-    /// earlier version, which takes the place of the node's main file in [`Image::changed_since`].
+    /// Creates a layer over the version `number`. It may only be compared with layers that have the same `reference`:
+    /// an earlier version, which takes the place of the node's main file in [`Image::changed_since`].
     pub fn open(self: &Arc<Self>, number: usize, reference: usize, path: PathBuf) -> io::Result<DatabaseFile> {
         assert!(reference <= number, "changes are known only since an earlier version");
         DatabaseFile::over(Arc::new(Version { all: self.clone(), number, reference }), &*self.disk, path)
     }
 
-    /// Adds the content of `file`, which began as a layer over the version `parent`. Returns false if it has too little in
-    /// common with the other versions.
+    /// Adds the content of `file`, which began as a layer over the version `parent`. Returns false if it has too little
+    /// in common with the other versions.
     pub fn add(&self, file: &DatabaseFile, parent: usize) -> io::Result<bool> {
         let Some(mut changed) = file.own_pages() else { return Ok(false) };
         let source = OpenFile(file.clone(), self.disk.open(&file.path, Open::Read)?);

@@ -186,8 +186,8 @@ impl States {
         pragmas.iter().try_for_each(|pragma| Ok(_ = self.connection.pragma(&format!("{name}.{pragma}"))?))
     }
 
-    /// Replaces `result` with the real cause if a page of one of the states could not be read. SQLite reports only that a
-    /// read failed, and reports nothing if our own code read the page.
+    /// Replaces `result` with the real cause if a page of one of the states could not be read. SQLite reports only that
+    /// a read failed, and reports nothing if our own code read the page.
     pub fn explain<T>(&self, result: Result<T>) -> Result<T> {
         self.failure().map_or(result, |why| Err(crate::SqlError::generic(why).into()))
     }

@@ -397,8 +397,8 @@ impl Archive {
     /// is `Some` if the database continues a different timeline from here on. An empty name means that the archive has
     /// ended.
     ///
-    /// `saved` is a time before which no later write was made. It is `None` if the archive doesn't have the entries, but
-    /// merely doesn't need them.
+    /// `saved` is a time before which no later write was made. It is `None` if the archive doesn't have the entries,
+    /// but merely doesn't need them.
     pub async fn set_archived(
         &self,
         timeline: Option<String>,

@@ -2,7 +2,8 @@
 //! (`docs/design/undo.md#some-writes-of-a-range`).
 //!
 //! The range is replayed once, in *stretches* of writes that are either all selected or all not. The state after each
-//! stretch is kept. Then the selected stretches are undone in the last state, the newest first, each by an ordinary undo.
+//! stretch is kept. Then the selected stretches are undone in the last state, the newest first, each by an ordinary
+//! undo.
 //!
 //! A range that can't be narrowed exactly gives [`Error::Refused`].
 

@@ -210,8 +210,8 @@ impl Attester {
         self.damage.finding().or_else(|| other().map(of_other))
     }
 
-    /// Adds at most so many `pieces` of the database to the digests, beginning with the page `from`. Returns the index of
-    /// the last entry, and the next page if there is one.
+    /// Adds at most so many `pieces` of the database to the digests, beginning with the page `from`. Returns the index
+    /// of the last entry, and the next page if there is one.
     async fn inspect(&self, from: u32, pieces: usize) -> Result<(u64, Option<u32>), Error> {
         // An older release would stop at an `Inspect` entry, which it doesn't know.
         if !self.format_version.is_at_least(FORMAT_VERSION_MIN).await? {

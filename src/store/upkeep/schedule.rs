@@ -1,8 +1,8 @@
 //! The schedule of all periodic duties (`docs/design/schedule.md`).
 //!
 //! The replicated state has a record of each duty's last run, so neither a restart nor a failover postpones a duty, and
-//! every node reports the same facts. The part of the server that can do a duty *offers* it here. On the leader, one task
-//! asks the [`rule`] what is due, runs that, and replicates the result.
+//! every node reports the same facts. The part of the server that can do a duty *offers* it here. On the leader, one
+//! task asks the [`rule`] what is due, runs that, and replicates the result.
 
 mod rule;
 

@@ -159,8 +159,8 @@ impl Archiver {
         locked.and_then(|locked| recorded.keys.get(locked + 1)).map_or(0, |next| next.from)
     }
 
-    /// Checks the newest span. With `older`, also checks all pages, and some spans from that index on. Returns the index at
-    /// which to continue with these.
+    /// Checks the newest span. With `older`, also checks all pages, and some spans from that index on. Returns the
+    /// index at which to continue with these.
     pub(crate) async fn check(&self, watch: &mut GapWatch, older: Option<u64>) -> Result<u64, Error> {
         if watch.directory.is_empty() {
             return Ok(older.unwrap_or(0));
@@ -346,8 +346,9 @@ impl GapWatch {
         is_due && self.segments() <= SEGMENTS_SHORT_MAX || !self.soundness.suspects.is_empty()
     }
 
-    /// Returns what the checks have found in `timeline`, and the index of the base backup with which its last stretch begins.
-    /// A base backup that can't be read counts as a gap even if the log leads past it, so that a new one replaces it.
+    /// Returns what the checks have found in `timeline`, and the index of the base backup with which its last stretch
+    /// begins. A base backup that can't be read counts as a gap even if the log leads past it, so that a new one
+    /// replaces it.
     fn judge(&self, timeline: &Timeline) -> (Gaps, Option<u64>) {
         let mut coverage = Coverage::default();
         for &Indexed { index, .. } in &timeline.bases {

@@ -41,8 +41,8 @@ impl Archiver {
     }
 }
 
-/// Returns the `objects` whose moments lie between the times `from` and `now`, as far as they fit into `bytes_max`, and the
-/// time with which the next run begins.
+/// Returns the `objects` whose moments lie between the times `from` and `now`, as far as they fit into `bytes_max`, and
+/// the time with which the next run begins.
 fn due<'a>(objects: impl Iterator<Item = &'a Object>, from: u64, now: u64, bytes_max: u64) -> (Vec<Object>, u64) {
     // Whole weeks are skipped, so that a scrub that can't keep up still reads all objects in turn.
     let from = from.min(now) + (now.saturating_sub(from) / WEEK_MS).saturating_sub(1) * WEEK_MS;

@@ -1,8 +1,8 @@
-//! Carries out the plan of retention, and decides nothing. If the object store refuses a step, the collector notes that in
-//! the survey, and asks for a new plan.
+//! Carries out the plan of retention, and decides nothing. If the object store refuses a step, the collector notes that
+//! in the survey, and asks for a new plan.
 //!
-//! A pass has two halves: [`Collector::copy_roots`] only adds objects, and [`Collector::remove`] removes them. Between the
-//! two, the caller records the new names of the roots in the manifest.
+//! A pass has two halves: [`Collector::copy_roots`] only adds objects, and [`Collector::remove`] removes them. Between
+//! the two, the caller records the new names of the roots in the manifest.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -37,7 +37,8 @@ pub(crate) struct Collector {
 /// What a pass works with.
 pub(crate) struct Pass<'a> {
     pub bucket: &'a Arc<dyn Bucket>,
-    /// The same bucket without encryption. Roots are moved without decrypting them, because the nodes may lack their keys.
+    /// The same bucket without encryption. Roots are moved without decrypting them, because the nodes may lack their
+    /// keys.
     pub plain: &'a dyn Bucket,
     /// The directory of the archive.
     pub archive: &'a str,
@@ -214,8 +215,8 @@ impl Collector {
         policy.is_urgent || self.is_stuck(policy)
     }
 
-    /// Whether the object store has refused writes for a whole grace period. It may be full, and report that with an error
-    /// that we don't recognise.
+    /// Whether the object store has refused writes for a whole grace period. It may be full, and report that with an
+    /// error that we don't recognise.
     fn is_stuck(&self, policy: &Policy) -> bool {
         self.refusals.is_some_and(|(since, passes)| since.elapsed() >= policy.grace() && passes >= STUCK_PASSES)
     }
@@ -309,8 +310,8 @@ impl Collector {
     }
 }
 
-/// Removes the segments and proofs that a replay from the base backup at `cut` doesn't need. Returns false if a segment is
-/// locked. The later ones are then locked for even longer, so there is no point in trying them.
+/// Removes the segments and proofs that a replay from the base backup at `cut` doesn't need. Returns false if a segment
+/// is locked. The later ones are then locked for even longer, so there is no point in trying them.
 async fn cut_log(pass: &Pass<'_>, timeline: &Surveyed, cut: u64, removed: &mut Removed) -> Result<bool, Error> {
     for Indexed { object: proof, .. } in timeline.proofs.iter().filter(|proof| proof.index < cut) {
         removed.add(pass, &proof.name, proof.size).await?;

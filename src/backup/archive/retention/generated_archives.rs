@@ -1,5 +1,5 @@
-//! Lets generated archives grow for years, with shared pages, recoveries, names, tiers, locks and interrupted passes. The
-//! test keeps its own books of what each base backup needs, and judges the plans by the manual's promises.
+//! Lets generated archives grow for years, with shared pages, recoveries, names, tiers, locks and interrupted passes.
+//! The test keeps its own books of what each base backup needs, and judges the plans by the manual's promises.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -175,7 +175,8 @@ impl Planner<'_> {
         self.policy.instant - root.seen_at >= self.policy.grace()
     }
 
-    /// Whether a root has been on its shelf for so long that no restore that found it on an earlier one is still running.
+    /// Whether a root has been on its shelf for so long that no restore that found it on an earlier one is still
+    /// running.
     fn has_had_grace(&self, root: &Root) -> bool {
         let has_left = self.copies.range((root.index, Shelf::Base)..(root.index, root.shelf())).next().is_none();
         let is_old_by_store =
@@ -183,7 +184,8 @@ impl Planner<'_> {
         self.policy.is_urgent || has_left && (self.is_long_known(root) || is_old_by_store)
     }
 
-    /// Returns [`Planned::log_cut`]. Base backups expire in order: if one has had its grace period, so have all older ones.
+    /// Returns [`Planned::log_cut`]. Base backups expire in order: if one has had its grace period, so have all older
+    /// ones.
     fn log_cut(&self, planned: &Planned) -> u64 {
         let staying = || planned.roots(self.timeline, Fate::stays).filter(|root| root.exists());
         let kept = staying().filter(|root| root.shelf() == Shelf::Kept && self.has_had_grace(root));
@@ -213,8 +215,8 @@ impl Planner<'_> {
         let indexes = || self.timeline.on(Shelf::Base).map(|base| base.index).filter(|index| *index >= wanted.from);
         // A running upload has a higher index than all roots.
         let newest = if wanted.has_ended() { u64::MAX } else { indexes().max().unwrap_or(0) };
-        // A full object store gets no new base backups, so `store_now` stands still. But an object that is older than all
-        // wanted base backups has expired in any case.
+        // A full object store gets no new base backups, so `store_now` stands still. But an object that is older than
+        // all wanted base backups has expired in any case.
         let expired_before = if self.policy.is_urgent { indexes().min().unwrap_or(0) } else { 0 };
         let is_leftover = |(id, object): &(&ObjectId, &ListedObject)| match wanted.care {
             Care::Untouched => false,

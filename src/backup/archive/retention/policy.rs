@@ -14,8 +14,8 @@ use crate::archive::view::survey::{Root, Shelf, Survey, Surveyed};
 use crate::manifest::{Standing, TimelineRecord};
 use rqlite_base::world::UnixTime;
 
-/// The grace period: how long a retired root stays, unless `keep` is shorter. An object that no root has ever referred to
-/// stays this long too.
+/// The grace period: how long a retired root stays, unless `keep` is shorter. An object that no root has ever referred
+/// to stays this long too.
 pub(crate) const GRACE: Duration = Duration::from_secs(24 * 3600);
 
 /// A cluster that runs beside the current one says so much more often than this.
@@ -95,8 +95,8 @@ impl Policy {
         self.keep.min(GRACE)
     }
 
-    /// Estimates the object store's clock. A leader takes the time of its own newest base backup. Until the listing shows
-    /// one, nothing replaces the old base backups, so nothing expires.
+    /// Estimates the object store's clock. A leader takes the time of its own newest base backup. Until the listing
+    /// shows one, nothing replaces the old base backups, so nothing expires.
     pub(super) fn store_now(&self, survey: &Survey) -> Option<UnixTime> {
         let Agent::Leader { own, .. } = &self.agent else { return Some(self.now) };
         let own = survey.timelines.iter().find(|timeline| timeline.directory == *own)?;
@@ -147,8 +147,8 @@ impl Policy {
             wanted.from = match wanted.care {
                 Care::Own => sparing(1),
                 Care::Predecessor if has_ended(Duration::ZERO, expired < bases.len()) => u64::MAX,
-                // It may have gone on writing after the next timeline had begun. Restoring those writes needs its last two
-                // base backups.
+                // It may have gone on writing after the next timeline had begun. Restoring those writes needs its last
+                // two base backups.
                 Care::Predecessor => sparing(2),
                 Care::Beside if has_ended(RIVAL_SILENCE, false) => u64::MAX,
                 Care::Pruned => u64::MAX,

@@ -148,8 +148,9 @@ fn settled(Evidence { record, mut manifest, .. }: Evidence) -> Manifest {
     manifest
 }
 
-/// Returns the directories of the timelines that have ended more than `keep` ago, and the time by which that was judged.
-/// Also adds to the `manifest` what the listings show: the timelines that it lacks, and until when each was written.
+/// Returns the directories of the timelines that have ended more than `keep` ago, and the time by which that was
+/// judged. Also adds to the `manifest` what the listings show: the timelines that it lacks, and until when each was
+/// written.
 async fn find_ended(
     bucket: &dyn Bucket,
     location: &Location,

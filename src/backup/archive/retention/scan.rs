@@ -31,8 +31,8 @@ impl Archiver {
     /// Returns the time from the last scan to the next, or `None` if this leader has no timeline yet.
     pub(crate) fn time_to_scan(&self) -> Option<Duration> {
         let directory = self.directory();
-        // Scan after failed uploads too. If the object store is full, this leader may never have completed an upload, and only
-        // a scan makes room.
+        // Scan after failed uploads too. If the object store is full, this leader may never have completed an upload,
+        // and only a scan makes room.
         if directory.is_none() && self.failure().is_none() {
             return None;
         }

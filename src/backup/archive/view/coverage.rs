@@ -1,5 +1,5 @@
-//! Works out which recovery points of a timeline can be restored. A recovery point needs a readable base backup, and all
-//! segments from there to the point.
+//! Works out which recovery points of a timeline can be restored. A recovery point needs a readable base backup, and
+//! all segments from there to the point.
 
 use super::spans::Extent;
 use crate::access::unpack::Error;

@@ -89,8 +89,8 @@ impl Root {
 }
 
 impl Survey {
-    /// Surveys these `recorded` timelines. Only the one in the directory `growing` is sure to be listed again; the others
-    /// change together with the manifest.
+    /// Surveys these `recorded` timelines. Only the one in the directory `growing` is sure to be listed again; the
+    /// others change together with the manifest.
     pub(crate) async fn refresh(
         &mut self,
         bucket: &Arc<dyn Bucket>,
@@ -131,8 +131,8 @@ impl Survey {
             let end = first.name[archive.len()..].match_indices('/').nth(1).map(|(at, _)| archive.len() + at);
             // `0` sorts right after the slash, so this skips the whole timeline.
             after = end.map_or(first.name.clone(), |end| format!("{}0", &first.name[..end]));
-            // Names in `base/`, `kept/` and `log/` sort before `pages/`. If the first object is one of pages, the timeline
-            // has none of them.
+            // Names in `base/`, `kept/` and `log/` sort before `pages/`. If the first object is one of pages, the
+            // timeline has none of them.
             if let Some((directory, _)) = ObjectId::parse(&first.name)
                 && !recorded.iter().any(|recorded| recorded.directory(archive) == directory)
             {
@@ -167,8 +167,8 @@ impl Surveyed {
         self.roots.iter().filter(move |root| root.exists() && root.shelf() == shelf)
     }
 
-    /// Whether the root at `index` may need the object `id` in `directory`, if that root can't be read. It may be in cold
-    /// storage, or the nodes may have lost its key. But it can't need an object that is newer than itself.
+    /// Whether the root at `index` may need the object `id` in `directory`, if that root can't be read. It may be in
+    /// cold storage, or the nodes may have lost its key. But it can't need an object that is newer than itself.
     pub(crate) fn may_need(&self, index: u64, directory: &str, id: &ObjectId) -> bool {
         let is_shared = |recorded: &TimelineRecord| recorded.shares.contains(timelines::split_directory(directory).1);
         directory == self.directory && id.index <= index || self.recorded.as_ref().is_some_and(is_shared)
@@ -198,7 +198,8 @@ impl Surveyed {
             .roots()
             .map(|root| (root.object.name.clone(), (root.index, Presence::listed(root.object.clone()))))
             .collect();
-        // A root that is listed both as kept and as retired may have left `kept/`, and then is no reason to remove the other.
+        // A root that is listed both as kept and as retired may have left `kept/`, and then is no reason to remove the
+        // other.
         let retired: BTreeSet<u64> = listed.retired.iter().chain(&recorded.retired).map(|root| root.index).collect();
         let mut doubtful: Vec<&Indexed> =
             recorded.roots().filter(|root| !found.contains_key(&root.object.name)).collect();

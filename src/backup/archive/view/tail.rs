@@ -27,8 +27,8 @@ pub(crate) struct TimelineEnd {
 }
 
 impl TimelineEnd {
-    /// Returns the end of the timeline of `recorded`, or `None` if the object store has nothing of such a timeline. Only
-    /// the objects after its newest base backups are listed.
+    /// Returns the end of the timeline of `recorded`, or `None` if the object store has nothing of such a timeline.
+    /// Only the objects after its newest base backups are listed.
     pub(crate) async fn of_recorded(
         bucket: &dyn Bucket,
         archive: &str,

@@ -269,7 +269,8 @@ impl Archiver {
         self.archive_status().gaps.segments
     }
 
-    /// If a gap keeps the newest writes from being restored, returns the last time that is known to be restorable, or 0.
+    /// If a gap keeps the newest writes from being restored, returns the last time that is known to be restorable, or
+    /// 0.
     pub(crate) fn broken_since(&self) -> Option<UnixTime> {
         let open_gap = self.archive_status().gaps.open_gap;
         open_gap

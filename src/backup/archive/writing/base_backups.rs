@@ -98,7 +98,8 @@ impl Archiver {
     ///
     /// The object store can hold up a round for so long that another node leads in between, and begins a timeline. If
     /// this node then leads again, its round must not replace that timeline. This function therefore fails with
-    /// [`RoundError::Early`] unless the state is still the `expected` one, and the next round starts from the new state.
+    /// [`RoundError::Early`] unless the state is still the `expected` one, and the next round starts from the new
+    /// state.
     async fn change_timeline(
         &self,
         expected: &str,

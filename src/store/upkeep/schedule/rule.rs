@@ -33,8 +33,8 @@ pub enum Duty {
     GapSearch,
     /// Removes from the log archive what has expired.
     Retention,
-    /// Notes when uploaded writes are lost from the object store, and when they are replaced. Its position is the time from
-    /// which they are lost, or 0.
+    /// Notes when uploaded writes are lost from the object store, and when they are replaced. Its position is the time
+    /// from which they are lost, or 0.
     LossReport,
 }
 
@@ -60,8 +60,8 @@ impl Duty {
 pub enum Outcome {
     Done(Progress),
     Failed(String),
-    /// There is nothing to record, for example because the node has lost its quorum. If the duty is still due, it soon runs
-    /// again.
+    /// There is nothing to record, for example because the node has lost its quorum. If the duty is still due, it soon
+    /// runs again.
     Postponed,
 }
 
