@@ -187,11 +187,10 @@ impl Faults for StoreFaults {
             Outcome::Stale => Event::ObjectStoreAnswerStale,
             Outcome::Never => {
                 // If its first base backup fails, the leader backs off for as long as the attempt took
-                // (`FIRST_BACKOFF_FACTOR`). That pause extends the time for which the node is blocked.
-                let is_for_base = key.contains("/base/") || key.contains("/pages/") || what == "ListMultipartUploads";
-                let pauses = if is_for_base { FIRST_BACKOFF_FACTOR } else { 0 };
+                // (`FIRST_BACKOFF_FACTOR`). Any request may be part of that attempt, which waits for the lineage record
+                // and uploads segments too. That pause extends the time for which the node is blocked.
                 let mut until = self.waiting_until.lock();
-                *until = (clock::elapsed() + REQUEST_TIMEOUT * (1 + pauses)).max(*until);
+                *until = (clock::elapsed() + REQUEST_TIMEOUT * (1 + FIRST_BACKOFF_FACTOR)).max(*until);
                 Event::ObjectStoreSilent
             }
             Outcome::Done | Outcome::CutShort => return fate,
@@ -408,15 +407,13 @@ mod tests {
     use crate::world::trace::Trace;
 
     #[test]
-    fn a_base_backup_without_an_answer_blocks_a_node_for_the_pause_too() {
+    fn a_request_without_an_answer_blocks_a_node_for_the_pause_too() {
         let drawn = (0..).find_map(|seed| Storage::draw(Random::new(seed))).unwrap();
         let storage = Storage { unanswered: 1_000, has_outages: false, ..drawn };
-        for (what, key, timeouts) in
-            [("PutObject", "t/log/1", 1), ("PutObject", "t/base/1", 2), ("ListMultipartUploads", "", 2)]
-        {
+        for (what, key) in [("HeadObject", "t.owner/sign"), ("PutObject", "t/base/1"), ("ListMultipartUploads", "")] {
             let store = Store::new(storage, Random::new(1), &Shared::new(Trace::silent(), 0));
             store.faults.fate(what, key);
-            assert_eq!(*store.faults.waiting_until.lock(), REQUEST_TIMEOUT * timeouts, "{what} {key}");
+            assert_eq!(*store.faults.waiting_until.lock(), REQUEST_TIMEOUT * 2, "{what} {key}");
         }
     }
 
