@@ -9,6 +9,9 @@ use tokio::sync::watch::Ref;
 use super::own_name::OwnName;
 use super::types::{LogId, Membership, Node, NodeId, TypeConfig};
 
+/// A moment on Raft's clock.
+pub type RaftInstant = openraft::type_config::alias::InstantOf<TypeConfig>;
+
 /// Role of a node in Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -43,6 +46,8 @@ pub struct Follower<'a> {
     pub is_voter: bool,
     /// How long ago the leader sent the last message that the node has answered.
     pub answered: Option<Duration>,
+    /// When the leader sent that message.
+    pub asked_at: Option<RaftInstant>,
     /// Index of the last entry that the node has in common with the leader.
     pub matched: Option<u64>,
 }
@@ -101,6 +106,7 @@ impl RaftState<'_> {
                 node: self.membership().get_node(id)?,
                 is_voter: self.is_voter(id.as_str()),
                 answered: answered.map(|answered| answered.elapsed()),
+                asked_at: answered.map(|answered| answered.into_inner()),
                 matched: self.0.replication.as_ref().and_then(|all| all.get(id)?.as_ref()).map(|id| id.index),
             })
         })

@@ -11,7 +11,7 @@ use crate::Store;
 use crate::lifecycle::parts::Parts;
 use rqlite_base::world::Event;
 use rqlite_raft::Raft;
-use rqlite_raft::state::Follower;
+use rqlite_raft::state::{Follower, RaftInstant};
 use rqlite_raft::types::NodeId;
 
 /// How long a member may be silent before it is removed; zero means forever.
@@ -67,9 +67,27 @@ pub async fn watch(store: Store) {
 /// The term in which this node was last seen to lead.
 struct Leading {
     term: u64,
-    /// When each follower last answered in that term, or else when it was first seen as a member. Raft's own record
-    /// isn't enough: it is empty both for a follower that has always been silent, and for one that has just joined.
-    heard: BTreeMap<NodeId, Instant>,
+    heard: BTreeMap<NodeId, Heard<RaftInstant>>,
+}
+
+/// When a follower was last heard from. Raft's own record isn't enough. It says when the answered message was *sent*,
+/// which is up to two round trips ago for a healthy follower. And it is empty both for a follower that has always been
+/// silent, and for one that has just joined.
+#[derive(Clone, Copy)]
+struct Heard<T> {
+    /// Raft's record, which changes with each answer.
+    asked_at: Option<T>,
+    /// When a check first saw that record.
+    at: Instant,
+}
+
+impl<T: Ord> Heard<T> {
+    fn after(before: Option<Self>, asked_at: Option<T>, now: Instant) -> Self {
+        match before {
+            Some(before) if asked_at <= before.asked_at => before,
+            _ => Self { asked_at, at: now },
+        }
+    }
 }
 
 /// Returns the members that have been silent for too long.
@@ -80,14 +98,29 @@ fn dead(raft: &Raft, options: &Options, leading: &mut Option<Leading>) -> Vec<(N
     leading.take_if(|leading| leading.term != state.term());
     let Leading { heard, .. } = leading.get_or_insert(Leading { term: state.term(), heard: BTreeMap::new() });
     let before = std::mem::take(heard);
-    let dead = state.followers().filter_map(|Follower { id, node, is_voter, answered, .. }| {
+    let dead = state.followers().filter_map(|Follower { id, node, is_voter, asked_at, .. }| {
         // A joining voter that is still catching up has no vote yet, but gets the timeout for voters.
         let (limit, kind) =
             if is_voter || node.wants_vote { (options.voters, "voting") } else { (options.others, "non-voting") };
-        let since = before.get(id).copied().unwrap_or_else(Instant::now);
-        let silent = answered.unwrap_or(Duration::MAX).min(since.elapsed());
-        heard.insert(id.clone(), Instant::now() - silent);
-        (!limit.is_zero() && silent > limit).then(|| (id.clone(), kind))
+        let last = Heard::after(before.get(id).copied(), asked_at, Instant::now());
+        heard.insert(id.clone(), last);
+        (!limit.is_zero() && last.at.elapsed() >= limit).then(|| (id.clone(), kind))
     });
     dead.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn silence_counts_from_the_last_answer_however_long_it_took() {
+        let start = Instant::now();
+        let at = |seconds: u64| start + Duration::from_secs(seconds);
+        let mut heard = None;
+        for (now, asked_at, since) in [(1, None, 1), (2, None, 1), (3, Some(1), 3), (4, Some(1), 3), (5, Some(3), 5)] {
+            heard = Some(Heard::after(heard, asked_at, at(now)));
+            assert_eq!(heard.unwrap().at, at(since), "at second {now}");
+        }
+    }
 }
