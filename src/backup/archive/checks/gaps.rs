@@ -147,7 +147,7 @@ impl Archiver {
         let mut watch = watch.lock().await;
         let position = self.check(&mut watch, Some(position)).await?;
 
-        Ok(Progress { position, is_unfinished: false, findings: watch.broken().map(u64::to_string).collect() })
+        Ok(Progress { position, findings: watch.broken().map(u64::to_string).collect(), ..Progress::default() })
     }
 
     /// Returns the index from which on this node can decrypt the timeline. After a change of keys, an operator may keep

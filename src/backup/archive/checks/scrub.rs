@@ -37,7 +37,8 @@ impl Archiver {
             self.check(&mut watch, Some(u64::MAX)).await?;
         }
         let findings = watch.soundness.unsound().into_iter().rev().map(|id| id.name("/")).collect();
-        Ok(Progress { position, is_unfinished: position != now_ms, findings })
+        let error = watch.soundness.refusal().map(Error::to_string);
+        Ok(Progress { position, is_unfinished: position != now_ms, findings, error })
     }
 }
 

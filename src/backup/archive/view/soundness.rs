@@ -118,6 +118,16 @@ impl Soundness {
         faults
     }
 
+    /// Returns why the object store doesn't let this node read an object that it has. Nobody knows whether such an
+    /// object is sound.
+    pub(crate) fn refusal(&self) -> Option<&Error> {
+        use rqlite_objects::Error::{Cold, Forbidden};
+        let faults = self.seen.values().filter_map(|seen| seen.fault.as_ref());
+        faults
+            .chain(self.unreadable.iter().map(|(_, fault)| fault))
+            .find(|fault| matches!(fault, Error::Store(Forbidden(_) | Cold(_))))
+    }
+
     /// Returns the objects that no new base backup may use.
     pub(crate) fn unsound(&self) -> BTreeSet<ObjectId> {
         self.seen

@@ -65,27 +65,30 @@ pub enum Outcome {
     Postponed,
 }
 
-/// What a successful run leaves for the next one; see [`DutyRecord`].
+/// What a run leaves for the next one; see [`DutyRecord`].
 #[derive(Clone, Debug, Default)]
 pub struct Progress {
     pub position: u64,
     pub is_unfinished: bool,
     /// The most important ones first, because only some are kept.
     pub findings: Vec<String>,
+    /// Why a part of the work could not be done. The next run goes on from `position`, but this one is no success.
+    pub error: Option<String>,
 }
 
 /// Adds a run, which has ended at the time `at`, to a duty's `record`.
 pub(super) fn note(record: &mut DutyRecord, outcome: Outcome, at: UnixTime, took: Duration) {
+    let shortened = |why: String| why[..why.floor_char_boundary(ERROR_BYTES_MAX)].to_owned();
     match outcome {
         Outcome::Postponed => return,
-        Outcome::Failed(why) => record.error = why[..why.floor_char_boundary(ERROR_BYTES_MAX)].into(),
-        Outcome::Done(Progress { position, is_unfinished, mut findings }) => {
+        Outcome::Failed(why) => record.error = shortened(why),
+        Outcome::Done(Progress { position, is_unfinished, mut findings, error }) => {
             findings.truncate(FINDINGS_MAX);
-            record.error.clear();
+            record.error = error.map(shortened).unwrap_or_default();
             record.position = position;
             record.is_unfinished = is_unfinished;
             record.findings = findings;
-            if !is_unfinished {
+            if !is_unfinished && record.error.is_empty() {
                 record.succeeded_ms = at.as_millis();
                 record.took_ns = took.as_nanos() as u64;
             }
@@ -194,5 +197,13 @@ mod tests {
         let mut facts = new(Duty::Vacuum, 24);
         note(&mut facts.record, Outcome::Done(Progress::default()), BEGAN + 365 * 24 * HOUR, HOUR);
         assert_eq!(facts.due_in(BEGAN + 24 * HOUR), Duration::ZERO);
+    }
+
+    #[test]
+    fn a_run_that_was_refused_a_part_goes_on_but_is_no_success() {
+        let mut record = DutyRecord::default();
+        let progress = Progress { position: 7, error: Some("403".into()), ..Progress::default() };
+        note(&mut record, Outcome::Done(progress), UnixTime::from_millis(9), Duration::ZERO);
+        assert_eq!((record.position, record.ran_ms, record.succeeded_ms, &*record.error), (7, 9, 0, "403"));
     }
 }
