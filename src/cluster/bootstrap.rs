@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::client::{Client, Error};
 use super::discovery::Discovery;
@@ -210,7 +210,7 @@ pub(crate) async fn run(
     let deadline = Instant::now() + limit;
     let mut pause = FIRST_ROUND_DELAY;
     loop {
-        if is_member(store, client, joining, pause).await {
+        if wait::for_membership(store, client, pause).await {
             tracing::debug!("this node is part of a cluster that has a leader");
             return Ok(());
         }
@@ -237,7 +237,7 @@ pub(crate) async fn run(
             if joining.join.is_empty {
                 pending::<()>().await;
             }
-            while !is_member(store, client, joining, ROUND_INTERVAL).await {}
+            while !wait::for_membership(store, client, ROUND_INTERVAL).await {}
         };
         let joined = tokio::select! {
             biased;
@@ -251,26 +251,6 @@ pub(crate) async fn run(
             notify_all(client, joining, &targets).await;
         }
     }
-}
-
-/// Waits up to `limit` for a leader, and returns whether that leader counts this node as a member. Hearing from a
-/// leader isn't enough: a node that was removed while it was down may still get the leader's last messages, but has to
-/// join again.
-async fn is_member(store: &Store, client: &Client, joining: &Joining, limit: Duration) -> bool {
-    if !wait::for_leader(store, limit).await {
-        return false;
-    }
-    let Some(leader) = store.leader() else { return false };
-    if joining.join.is_empty || leader.id == store.id() {
-        return true;
-    }
-    // Older releases send an empty list of members. In that case this node assumes that it is a member.
-    let described = client.describe(&leader.node.raft_addr, DESCRIBE_TIMEOUT).await;
-    if described.is_ok_and(|leader| leader.members.is_empty() || leader.members.contains(&joining.join.id)) {
-        return true;
-    }
-    sleep(limit).await;
-    false
 }
 
 /// Whether one of the nodes at `targets` belongs to a cluster.

@@ -149,15 +149,14 @@ impl Registry {
         Ok(true)
     }
 
-    /// Makes a node that already has data join again, until it knows a leader. The node may have left its cluster when
+    /// Makes a node that already has data join again, until it is a member. The node may have left its cluster when
     /// it was stopped, and then no leader would call it.
     pub(crate) async fn join_again(&self, store: &Store, client: &Client, joining: &Joining) {
         let ours = leader(store);
         let mut backoff = Backoff::default();
         let mut delay = POLL_INTERVAL;
         loop {
-            sleep(delay).await;
-            if store.leader().is_some() {
+            if wait::for_membership(store, client, delay).await {
                 return;
             }
             let found = self.read().await;

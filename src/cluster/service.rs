@@ -116,6 +116,7 @@ impl ClusterService {
                     leader_raft_addr: self.leader_address(),
                     is_member: !members.is_empty(),
                     members: members.into_iter().filter(|_| is_leader).map(|member| member.id).collect(),
+                    is_membership_unconfirmed: !is_leader || !self.store.members().is_committed(),
                     is_outvoted: self.store.sqlite_upgrade().is_outvoted(),
                     is_empty: is_leader
                         && !self.store.consistency().was_written()

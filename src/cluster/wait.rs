@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
+use super::Client;
+use super::bootstrap::DESCRIBE_TIMEOUT;
 use rqlite_store::Store;
 
 /// How often a node that has heard from a leader checks again whether it knows that leader. Polling is needed because
@@ -22,6 +24,35 @@ pub(crate) async fn for_leader(store: &Store, limit: Duration) -> bool {
         }
     };
     timeout(limit, waiting).await.is_ok()
+}
+
+/// Waits for about `limit` until a leader counts this node as a member for good. Returns whether one does.
+///
+/// Hearing from a leader isn't enough. A node that was removed while it was down may still get the leader's last
+/// messages, and the entry that adds a node can be lost until it is committed. In both cases the node has to join.
+pub(crate) async fn for_membership(store: &Store, client: &Client, limit: Duration) -> bool {
+    let deadline = Instant::now() + limit;
+    while for_leader(store, deadline.saturating_duration_since(Instant::now())).await {
+        if is_confirmed_member(store, client).await {
+            return true;
+        }
+        if Instant::now() >= deadline {
+            break;
+        }
+        sleep(MEMBERSHIP_POLL_INTERVAL).await;
+    }
+    false
+}
+
+async fn is_confirmed_member(store: &Store, client: &Client) -> bool {
+    let Some(leader) = store.leader() else { return false };
+    if leader.id == store.id() {
+        return true;
+    }
+    let Ok(described) = client.describe(&leader.node.raft_addr, DESCRIBE_TIMEOUT).await else { return false };
+    // Older releases don't list their members, so their calls are all the evidence that there is.
+    let is_listed = described.members.is_empty() || described.members.iter().any(|id| id == store.id());
+    is_listed && !described.is_membership_unconfirmed
 }
 
 /// Waits until this node doesn't lead, for `limit` at most.

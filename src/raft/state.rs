@@ -84,6 +84,11 @@ impl RaftState<'_> {
         self.0.membership_config.membership()
     }
 
+    /// Whether the entry of [`Self::membership`] is known to be committed.
+    pub fn is_membership_committed(&self) -> bool {
+        self.0.cluster_committed >= *self.0.membership_config.log_id()
+    }
+
     /// Returns the voters. During a recovery there are several sets of voters, so a voter can appear more than once.
     pub fn voters(&self) -> impl Iterator<Item = &NodeId> {
         self.membership().get_joint_config().iter().flatten()

@@ -42,3 +42,32 @@ fn a_node_that_has_just_joined_is_not_reaped_before_its_first_answer() {
         replica.wait_for_values(&[1, 2]).await;
     });
 }
+
+/// The leader lists the node and calls it, but the entry that adds the node reaches no other voter.
+#[test]
+fn a_node_joins_again_if_the_entry_that_added_it_is_lost() {
+    script::machines(["n1", "n2", "n3", "n4"], |mut nodes| async move {
+        nodes[0].flags =
+            &["-raft-heartbeat-timeout=20s", "-raft-election-timeout=20s", "-raft-leader-lease-timeout=20s"];
+        form(&mut nodes).await;
+        let join = format!("-join={},{}", nodes[0].raft_addr(), nodes[1].raft_addr()).leak();
+        let [leader, second, third, removed] = &mut nodes;
+        removed.kill().await;
+        leader.call(Method::DELETE, "/remove", r#"{"id": "n4"}"#).await.unwrap();
+        leader.insert(2).await;
+        for follower in [&mut *second, third] {
+            follower.wait_for_values(&[1, 2]).await;
+        }
+        second.kill().await;
+        third.kill().await;
+        removed.flags = vec!["-bootstrap-expect=4", join].leak();
+        removed.start().await;
+        sleep(Duration::from_secs(5)).await;
+        assert_eq!(script::leader_id(&mut removed.client).await, "n1");
+        leader.kill().await;
+        second.start().await;
+        third.start().await;
+        second.insert(3).await;
+        removed.wait_for_values(&[1, 2, 3]).await;
+    });
+}

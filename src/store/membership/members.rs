@@ -130,6 +130,11 @@ impl Members {
         state.membership().nodes().map(member).collect()
     }
 
+    /// Whether the last change of the members is committed, so that no later leader can undo it.
+    pub fn is_committed(&self) -> bool {
+        self.raft.state().is_membership_committed()
+    }
+
     /// Returns how far each other member is behind. Empty unless this node leads.
     pub fn lags(&self) -> Vec<Lag> {
         let state = self.raft.state();
