@@ -84,6 +84,14 @@ spec:
               containerPort: 4001
             - name: raft
               containerPort: 4002
+          # A rolling restart goes on only when this node has applied all writes. That can take any time, so the probe never gives up.
+          startupProbe:
+            httpGet:
+              path: /readyz?sync&timeout=4s
+              port: http
+            periodSeconds: 5
+            timeoutSeconds: 5
+            failureThreshold: 1000000
           readinessProbe:
             httpGet:
               path: /readyz

@@ -56,6 +56,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} sees the leader change often"
           runbook: docs/guide/troubleshooting.md#the-leader-changes-often
+      - alert: RqliteWritesStalled
+        expr: max by (job, cluster) (rqlite_problem{kind="writes_stalled"}) == 1
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ or $labels.cluster $labels.job }} completes no writes"
+          runbook: docs/guide/troubleshooting.md#no-write-is-completed
       # This problem and the next one come and go with the load, so a pause of less than five minutes doesn't count.
       - alert: RqliteDiskSlow
         expr: max_over_time(rqlite_problem{kind="disk_slow"}[5m]) == 1

@@ -12,6 +12,8 @@ pub mod past;
 pub mod progress;
 pub mod reads;
 mod registers;
+mod repeated;
+mod steady_leader;
 pub mod stream;
 pub mod transactions;
 pub mod undo;

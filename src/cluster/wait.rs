@@ -5,7 +5,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Client;
-use super::bootstrap::DESCRIBE_TIMEOUT;
+use rqlite_peer::client::PROBE_TIMEOUT;
 use rqlite_store::Store;
 
 /// How often a node that has heard from a leader checks again whether it knows that leader. Polling is needed because
@@ -49,7 +49,7 @@ async fn is_confirmed_member(store: &Store, client: &Client) -> bool {
     if leader.id == store.id() {
         return true;
     }
-    let Ok(described) = client.describe(&leader.node.raft_addr, DESCRIBE_TIMEOUT).await else { return false };
+    let Ok(described) = client.describe(&leader.node.raft_addr, PROBE_TIMEOUT).await else { return false };
     // Older releases don't list their members, so their calls are all the evidence that there is.
     let is_listed = described.members.is_empty() || described.members.iter().any(|id| id == store.id());
     is_listed && !described.is_membership_unconfirmed

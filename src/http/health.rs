@@ -105,7 +105,6 @@ pub(crate) async fn call_leader(api: &Api, limit: Duration, is_thorough: bool) -
     let Some(open) = api.open.get() else { return Ok(()) };
     let Some(leader) = open.store.leader().filter(|leader| leader.id != api.config.node_id) else {
         api.health.memory.lock().called = None;
-        open.store.leadership().set_unreachable(None);
         return Ok(());
     };
     let began = Instant::now();
@@ -115,7 +114,6 @@ pub(crate) async fn call_leader(api: &Api, limit: Duration, is_thorough: bool) -
         Err(error) if limit < CALL_TIMEOUT && began.elapsed() >= limit => return Err(error),
         answer => answer.map_err(|error| error.to_string()),
     };
-    open.store.leadership().set_unreachable(answer.is_err().then_some(&leader.id));
     api.health.memory.lock().called = Some((leader.id, answer));
     Ok(())
 }

@@ -49,6 +49,8 @@ pub struct Connection {
     pub peer: Hello,
     /// Number of the last request.
     id: u64,
+    /// Number of [posted](Connection::post) requests whose answers are still to come.
+    posted: u64,
 }
 
 /// A part of a request or an answer.
@@ -96,7 +98,7 @@ impl Handshake {
             Purpose::Raft => FRAME_MAX,
             Purpose::Cluster => CLUSTER_FRAME_MAX,
         });
-        Connection { framed: self.0, peer, id: 0 }
+        Connection { framed: self.0, peer, id: 0, posted: 0 }
     }
 }
 
@@ -112,6 +114,17 @@ impl Connection {
             Received::Message(answer) => Ok(answer),
             Received::Chunk(_) | Received::End(_) => Err(Error::Protocol("a stream came instead of an answer")),
         }
+    }
+
+    /// Sends a request whose answer is of no interest, so that the next request can follow at once. The answer must be
+    /// a single frame, and is discarded when it arrives.
+    pub async fn post(&mut self, message: Bytes) -> Result<(), Error> {
+        // Read the answers that have arrived, or else they could fill the buffers.
+        if let Some(frame) = self.frame().now_or_never() {
+            return Err(frame?.map_or(closed().into(), |_| Error::Protocol("an answer came without a request")));
+        }
+        self.posted += 1;
+        self.request(message).await
     }
 
     /// Begins a request that is followed by a stream. The message is only buffered, and is sent with the following
@@ -311,6 +324,10 @@ impl Connection {
     }
 
     async fn frame(&mut self) -> Result<Option<Frame>, Error> {
+        while self.posted > 0 {
+            self.framed.next().await.ok_or(closed())??;
+            self.posted -= 1;
+        }
         let Some(bytes) = self.framed.next().await else { return Ok(None) };
         Frame::decode(bytes?).map(Some).map_err(|_| Error::Protocol("the frame can't be decoded"))
     }

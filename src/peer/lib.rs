@@ -8,8 +8,8 @@
 //! ```
 //!
 //! All services share one port. In the handshake, each side sends a *hello* that says who it is. A connection then
-//! carries one request at a time, and can be reused after a complete answer. After any error, especially a timeout, the
-//! connection is closed, so that a late answer is never mistaken for the answer to the next request.
+//! carries one request at a time (but see [`Connection::post`]), and can be reused after a complete answer. After any
+//! error, especially a timeout, it is closed, so that a late answer is never mistaken for the answer to the next request.
 //!
 //! A stream has a connection to itself. TCP's flow control therefore slows the stream down if its reader is slow, and
 //! the stream never delays a heartbeat. Every wait has a timeout, and every frame has a maximum size.

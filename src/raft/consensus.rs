@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -96,6 +97,8 @@ pub struct Raft {
     pub(super) state_machine: StateMachine,
     pub network: Network,
     pub contact: Contact,
+    /// How much disk space was missing for the last database that another node has offered.
+    pub lacking_bytes: Arc<AtomicU64>,
     /// Notified when applying entries needs a checkpoint.
     pub checkpoint_due: Arc<Notify>,
 }
@@ -146,6 +149,7 @@ impl Raft {
             Ok(Self {
                 core,
                 name: Arc::new(name),
+                lacking_bytes: Arc::default(),
                 state,
                 log,
                 machine,

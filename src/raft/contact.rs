@@ -1,10 +1,12 @@
-//! Tracks when this node last heard from the leader, and whether this node can open connections to the leader.
+//! Tracks when this node last heard from the leader, and to which voters it can open connections.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
+
+use super::types::Vote;
 
 /// This node's contact with its leader. Cloning is cheap.
 #[derive(Clone, Default)]
@@ -14,8 +16,9 @@ pub struct Contact(Arc<Mutex<State>>);
 struct State {
     /// The last message of the current leader.
     heard: Option<Heard>,
-    /// The id of the leader, if the last attempt to call it has failed.
-    unreachable: Option<String>,
+    /// The voters that didn't answer on a new connection, and the term in which that was tried.
+    unreachable: Vec<String>,
+    tried_in: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -35,14 +38,20 @@ impl Contact {
         self.0.lock().heard.map_or(0, |heard| heard.commit_index)
     }
 
-    /// Records the id of a leader that this node has failed to call, or `None` after a call has succeeded.
-    pub fn set_unreachable(&self, leader: Option<&str>) {
-        self.0.lock().unreachable = leader.map(String::from);
+    /// Records the `voters` to which this node has failed to open a connection in `term`.
+    pub fn set_unreachable(&self, voters: Vec<String>, term: u64) {
+        let mut state = self.0.lock();
+        state.unreachable = voters;
+        state.tried_in = term;
     }
 
-    /// Whether this node's last attempt to call `leader` has failed.
-    pub(super) fn is_unreachable(&self, leader: &str) -> bool {
-        self.0.lock().unreachable.as_deref() == Some(leader)
+    /// Returns whether this node can't call the leader that has this `vote`, and which other voters it can't call. A
+    /// failure from before the leader's election doesn't count against it, because it may have been down then.
+    pub(super) fn unreachable(&self, vote: &Vote) -> (bool, Vec<String>) {
+        let state = self.0.lock();
+        let is_other = |id: &&String| *id != vote.leader_id.voted_for.as_str();
+        let others: Vec<String> = state.unreachable.iter().filter(is_other).cloned().collect();
+        (others.len() < state.unreachable.len() && state.tried_in == vote.leader_id.term, others)
     }
 
     /// Records a message that arrived from the leader at `arrived`. A message is recorded when it is answered, and some

@@ -31,6 +31,11 @@ impl Latency {
         self.times.into_iter().min().unwrap_or_default()
     }
 
+    /// Returns the longest of the last three measurements, which is short only if all three operations were fast.
+    pub fn longest(&self) -> Duration {
+        self.times.into_iter().max().unwrap_or_default()
+    }
+
     /// Returns these measurements, unless the last one is older than `age_max`.
     pub fn within(self, age_max: Duration) -> Option<Self> {
         self.measured.is_some_and(|measured| measured.elapsed() <= age_max).then_some(self)

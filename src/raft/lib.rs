@@ -27,6 +27,7 @@ pub mod latency;
 pub mod network;
 pub mod own_name;
 pub mod peer_refusal;
+pub mod reports;
 pub mod rpc;
 pub mod service;
 pub mod snapshot;

@@ -118,6 +118,9 @@ pub struct Stats {
     pub segments: usize,
 }
 
+/// The pause between two fsyncs that only measure the disk.
+const MEASURE_INTERVAL: Duration = Duration::from_millis(500);
+
 /// How fast the disk under a log is.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskSpeed {
@@ -257,6 +260,15 @@ impl Log {
     pub fn disk_speed(&self) -> DiskSpeed {
         let syncs = self.shared.memory().syncs;
         DiskSpeed { syncs, busy_for: self.shared.busy_for() }
+    }
+
+    /// Makes an fsync, unless the log has just made one or is at work. While writes are held back, nothing else would
+    /// keep [`Log::disk_speed`] current.
+    pub fn measure_disk(&self) {
+        if self.shared.is_idle() && self.disk_speed().syncs.within(MEASURE_INTERVAL).is_none() {
+            // A log that has stopped has reported why.
+            let _ = self.submit(|_| Job::Measure);
+        }
     }
 
     /// Returns when this process last made a vote durable.

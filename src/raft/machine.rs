@@ -35,7 +35,7 @@ use super::applied::Applied;
 use super::attestation::{Attestation, IndexedDigest};
 use super::convert;
 use super::load::{Load, Spool, StageError};
-use super::observed::Observed;
+use super::observed::{DatabaseCondition, Observed};
 use super::outcomes::Outcomes;
 pub use super::response::{Refusal, Response};
 use super::types::LogId;
@@ -547,8 +547,8 @@ impl Machine {
                 let adopted = changes::adopt(&machine.world.disk, machine.paths.changes(), changes);
                 adopted.map_err(Fault::io("cannot take over the recorded changes"))?;
             }
-            let is_distrusted = machine.passed_over.as_ref().is_some_and(|over| over.is_distrusted);
-            let is_repair = is_distrusted || machine.database.damage().is_damaged();
+            let is_repair =
+                machine.condition() == DatabaseCondition::Distrusted || machine.database.damage().is_damaged();
             machine
                 .replace(staged, applied, if is_repair { Replacement::Repair } else { Replacement::Snapshot })
                 .map_err(|fault| Fault(format!("cannot install the snapshot at index {index}: {}", fault.0)))?;
@@ -628,11 +628,7 @@ impl Machine {
             observed.applied_at = Some(self.world.clock.now());
             observed.proposed_at = Some(proposed_at);
         }
-        observed.is_waiting = self.passed_over.is_some() || self.abandoned.is_some();
-        observed.is_abandoned = self.abandoned.is_some();
-        observed.lacks_writes =
-            self.passed_over.is_some() || self.abandoned.is_some_and(|abandoned| abandoned.lacks_writes);
-        observed.is_distrusted = self.passed_over.as_ref().is_some_and(|over| over.is_distrusted);
+        observed.database = self.condition();
         observed.is_vacuum_unfinished = self.is_vacuum_unfinished;
         observed.last_change = self.applied.last_change;
         observed.foreign_keys = self.applied.foreign_keys;

@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{self, BoxFuture, FutureExt};
-use futures::stream::{BoxStream, Stream, StreamExt};
+use futures::stream::{self, BoxStream, Stream, StreamExt};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
-use openraft::network::{RPCOption, RaftNetworkFactory, stream_append_sequential};
+use openraft::network::{RPCOption, RaftNetworkFactory};
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
     VoteRequest, VoteResponse,
@@ -32,9 +32,10 @@ use prost::Message;
 use tokio::time::Instant;
 
 use self::spare::{Introduced, SpareConnections};
-use super::attestation::{Attestation, IndexedDigest};
+use super::attestation::Attestation;
 use super::elections::Elections;
 use super::latency::Latency;
+use super::reports::{Report, Reports};
 use super::rpc::{Answer, Request, check_term, vote_in, vote_of};
 use super::snapshot::{SendError, SnapshotData, SnapshotSender};
 use super::target::{Target, open};
@@ -57,9 +58,6 @@ const NANOS_PER_BYTE: u64 = 4_000;
 
 /// The timeout of appends grows up to this many times its usual length; see [`Link::patience`].
 const PATIENCE_MAX: u32 = 32;
-
-/// A link whose round trip takes at least this long counts as long; see [`Link::stream_append`].
-const LONG_LINK: Duration = Duration::from_millis(30);
 
 type RpcError = RPCError<TypeConfig>;
 
@@ -141,48 +139,6 @@ impl Outages {
             outage.is_logged = true;
             tracing::warn!("node {node} is unreachable: {error}");
         }
-    }
-}
-
-/// What each of the other nodes said about itself in its last answer. Cloning is cheap.
-#[derive(Clone, Default)]
-pub struct Reports(Arc<Mutex<BTreeMap<NodeId, (Instant, Report)>>>);
-
-#[derive(Clone, Copy)]
-pub struct Report {
-    /// Free disk space of the node in bytes; 0 if unknown.
-    pub free_bytes: u64,
-    /// Whether the node has skipped entries, and waits for the database of another node.
-    pub is_waiting: bool,
-    /// The node's digest after the entry that this leader has asked for.
-    pub digest: Option<IndexedDigest>,
-    /// Whether a page of the node has failed its checksum.
-    pub is_damaged: bool,
-    /// How long the node's last fsync took, or how long the current one has taken if that is longer.
-    pub sync_time: Duration,
-    /// Whether the node has failed to open a connection to this leader.
-    pub cannot_call: bool,
-}
-
-impl Report {
-    /// Whether the node could lead: it has the current database, and knows of no damage in it.
-    pub fn is_fit(&self) -> bool {
-        !self.is_waiting && !self.is_damaged
-    }
-}
-
-/// How long a node's report is used.
-const REPORT_AGE_MAX: Duration = Duration::from_secs(10);
-
-impl Reports {
-    /// Returns the last report of the node `id`, unless that report is older than [`REPORT_AGE_MAX`].
-    pub fn of(&self, id: &str) -> Option<Report> {
-        let reports = self.0.lock();
-        reports.get(id).filter(|(at, _)| at.elapsed() < REPORT_AGE_MAX).map(|(_, report)| *report)
-    }
-
-    fn record(&self, id: &NodeId, report: Report) {
-        self.0.lock().insert(id.clone(), (Instant::now(), report));
     }
 }
 
@@ -376,6 +332,20 @@ impl Link {
         Ok(answer)
     }
 
+    /// Tells the target of a commit. If that fails, the next heartbeat or the next entries carry the same commit index.
+    async fn announce(&mut self, request: AppendEntriesRequest<TypeConfig>) {
+        if let Some(mut open) = self.open.take()
+            && open.connection.post(Request::Append(self.append_message(request)).into_bytes()).await.is_ok()
+        {
+            self.open = Some(open);
+        }
+    }
+
+    fn append_message(&self, request: AppendEntriesRequest<TypeConfig>) -> proto::AppendEntries {
+        let findings = Some(self.network.attestation.findings_to_send());
+        proto::AppendEntries { findings, trouble: self.network.reports.leaders_trouble(), ..request.into() }
+    }
+
     async fn request_vote(&mut self, request: Request) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let answer = self.call(request, VOTE_TIMEOUTS * self.network.heartbeat_timeout).await?;
         // Release the connection now, so that the next step of the election can reuse it. openraft takes that step
@@ -399,23 +369,12 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let vote = request.vote.clone();
         let previous = request.prev_log_id;
         let last = request.entries.last().map(|entry| entry.log_id).or(previous);
-        let findings = Some(self.network.attestation.findings_to_send());
-        let message = proto::AppendEntries { findings, ..request.into() };
+        let message = self.append_message(request);
         let bytes = message.entries.iter().map(Message::encoded_len).sum::<usize>() as u64;
         let timeout = APPEND_TIMEOUTS * self.network.heartbeat_timeout + Duration::from_nanos(bytes * NANOS_PER_BYTE);
         let answer = self.call(Request::Append(message), timeout).await?;
         let Answer::Append(answer) = answer else { return Err(unexpected()) };
-        let digest = answer.digest.as_ref().and_then(IndexedDigest::read);
-        let proto::AppendAnswer { free_bytes, is_waiting, is_damaged, sync_ms, cannot_call, .. } = answer;
-        let report = Report {
-            free_bytes,
-            is_waiting,
-            digest,
-            is_damaged,
-            sync_time: Duration::from_millis(sync_ms),
-            cannot_call,
-        };
-        self.network.reports.record(&self.target.id, report);
+        self.network.reports.record(&self.target.id, Report::read(&answer, &vote.leader_id.voted_for));
         let answer = answer.result(previous, last).map_err(|error| unreachable(&error))?;
         let acknowledgements = &self.network.acknowledgements;
         match answer {
@@ -434,9 +393,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
 
     /// Sends the requests one after the other.
     ///
-    /// After each commit, openraft sends a request without entries that only announces the new commit index. The next
-    /// write would have to wait for the answer to that request, and would take two round trips. On a long link the
-    /// announcement is therefore omitted. The next entries or the next heartbeat carry the same commit index anyway.
+    /// After each commit, openraft sends a request without entries that only announces the new commit index. If the
+    /// next entry waited for the answer to it, a write would take two round trips. So nothing waits for that answer.
     fn stream_append<'s, S>(
         &'s mut self,
         requests: S,
@@ -445,17 +403,23 @@ impl RaftNetworkV2<TypeConfig> for Link {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        let round_trips = self.network.round_trips.clone();
-        let id = self.target.id.clone();
-        // The first request of a stream is always sent. It may be a heartbeat, or a probe for the follower's last
-        // entry.
-        let mut sent_upto = None;
-        let requests = requests.filter(move |request| {
-            let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-            let is_announcement = sent_upto.replace(last) == Some(last) && request.entries.is_empty();
-            future::ready(!is_announcement || round_trips.of(id.as_str()).sustained() < LONG_LINK)
+        // `acknowledged` is the end of the previous request. The first request of a stream always needs its answer,
+        // because it may be a heartbeat, or a probe for the follower's last entry.
+        let answers = stream::unfold(Some((self, requests, None)), move |state| {
+            let option = option.clone();
+            async move {
+                let (link, mut requests, acknowledged) = state?;
+                let mut request = requests.next().await?;
+                while request.entries.is_empty() && acknowledged == Some(request.prev_log_id) {
+                    link.announce(request).await;
+                    request = requests.next().await?;
+                }
+                let answer = link.append_entries(request, option).await;
+                let next = if let Ok(Ok(last)) = answer { Some((link, requests, Some(last))) } else { None };
+                Some((answer, next))
+            }
         });
-        stream_append_sequential(self, requests, option)
+        future::ok(answers.boxed()).boxed()
     }
 
     async fn vote(

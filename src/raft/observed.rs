@@ -43,15 +43,7 @@ pub struct Observed {
     pub format_version: u32,
     /// See [`Applied::statement_bytes`](super::applied::Applied::statement_bytes).
     pub statement_bytes: u64,
-    /// Whether this node applies no SQL, and waits for the database of another node.
-    pub is_waiting: bool,
-    /// Whether this node waits because its data differs from that of most voters.
-    pub is_distrusted: bool,
-    /// Whether this node waits because its database is damaged.
-    pub is_abandoned: bool,
-    /// Whether this node's database may lack writes that clients know of, although Raft counts their entries as
-    /// applied.
-    pub lacks_writes: bool,
+    pub database: DatabaseCondition,
     /// How often this process has replaced a database that was wrong or damaged.
     pub repairs: u64,
     /// Index of the last entry with which this process has replaced the database by a file; 0 if there was none.
@@ -70,4 +62,34 @@ pub struct Observed {
     pub origin: String,
     pub duties: Arc<[DutyRecord]>,
     pub times: Times,
+}
+
+/// Whether this node's database follows the log, and if not, why.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum DatabaseCondition {
+    #[default]
+    Current,
+    /// The node has skipped entries that need another SQLite, or still applies those after a database it has received.
+    Behind,
+    /// Its data differs from that of most voters.
+    Distrusted,
+    /// It is damaged. Until it `lacks_writes` that clients know of, its intact pages may still be read.
+    Abandoned { lacks_writes: bool },
+}
+
+impl DatabaseCondition {
+    /// Whether the node applies the SQL in new entries. Otherwise it waits for the database of another node.
+    pub fn is_current(self) -> bool {
+        self == Self::Current
+    }
+
+    /// Whether the database has all writes that clients know of, among the entries that Raft counts as applied.
+    pub fn may_serve_reads(self) -> bool {
+        matches!(self, Self::Current | Self::Abandoned { lacks_writes: false })
+    }
+
+    /// Whether the node skips all entries, even those that need no database.
+    pub(crate) fn passes_over(self) -> bool {
+        matches!(self, Self::Behind | Self::Distrusted)
+    }
 }

@@ -118,6 +118,7 @@ impl From<AppendEntriesRequest<TypeConfig>> for proto::AppendEntries {
             committed: proto_id(&request.leader_commit),
             entries: request.entries.into_iter().map(Into::into).collect(),
             findings: None,
+            trouble: None,
         }
     }
 }

@@ -140,24 +140,31 @@ impl RaftService {
         let answer = match request {
             Request::Append(mut request) => {
                 let findings = request.findings.take();
+                let trouble = request.trouble.take();
                 let request = AppendEntriesRequest::try_from(request).map_err(text)?;
                 if let Some(leader) = leader {
                     self.adopt(leader).await?;
                 }
                 let commit_index = request.leader_commit.map_or(0, |id| id.index);
-                let cannot_call = self.raft.contact.is_unreachable(request.vote.leader_id.voted_for.as_str());
+                let (cannot_call, unreachable) = self.raft.contact.unreachable(&request.vote);
                 let mut answer = proto::AppendAnswer::from(self.raft.core.append_entries(request).await.map_err(text)?);
                 let disk = self.raft.log.disk_speed();
-                answer.sync_ms = disk.syncs.last().max(disk.busy_for).as_millis() as u64;
+                answer.sync_ms = disk.syncs.longest().max(disk.busy_for).as_millis() as u64;
                 answer.cannot_call = cannot_call;
+                answer.unreachable = unreachable;
+                answer.applied = Some(self.raft.state().applied().map_or(0, |id| id.index));
                 answer.free_bytes = (self.free_bytes)();
-                answer.is_waiting = self.observed.lock().is_waiting;
+                answer.is_waiting = !self.observed.lock().database.is_current();
                 answer.is_damaged = self.damage.is_damaged();
                 if !matches!(answer.refusal, Some(proto::append_answer::Refusal::HigherVote(_))) {
                     // An older release sends no findings.
                     self.attestation().receive_findings(findings.unwrap_or_default());
                     answer.digest = self.attestation().wanted().map(Into::into);
                     self.raft.contact.heard(arrived, commit_index);
+                    if trouble.is_some() {
+                        self.raft.log.measure_disk();
+                    }
+                    self.raft.network.reports.set_leaders_trouble(trouble);
                 }
                 Answer::Append(answer)
             }
@@ -235,8 +242,7 @@ impl RaftService {
             }
             // A node with a damaged database still stages the load. If all voters are damaged, a load is the only way
             // to repair them.
-            let Observed { is_waiting, is_abandoned, .. } = *self.observed.lock();
-            if is_waiting && !is_abandoned {
+            if self.observed.lock().database.passes_over() {
                 return Err("this node waits until the cluster requires its SQLite".into());
             }
             Ok(self.raft.machine.call(move |machine| machine.stage(load_id)).await)

@@ -572,7 +572,8 @@ async fn open(
     spawn(sqlite_upgrade::watch(store.clone()));
     spawn(timing::send_heartbeats(store.clone()));
     spawn(timing::hold_elections(store.clone()));
-    spawn(members::give_way::watch(store.clone()));
+    spawn(store::give_way::watch(store.clone()));
+    spawn(store::reach::watch(store.clone()));
     spawn(members::promote::promote(store.clone()));
     spawn(settings::watch(store.clone()));
     spawn(reap::watch(store.clone()));

@@ -24,7 +24,7 @@ mod transfers;
 mod upkeep;
 
 // The groups only order the files. Other crates name a module without its group.
-pub use leadership::{gate, leader, role, timing};
+pub use leadership::{gate, give_way, leader, reach, role, timing};
 pub use lifecycle::{status, takeover};
 pub use membership::{members, reap, recovery, retire, settings, sqlite_upgrade};
 pub use past::{archive, changes, course, ids, origin, points, replay, time_travel, timeline, writes};
@@ -164,12 +164,12 @@ impl Store {
 
     /// Whether this node applies no SQL, and waits for the database of another node.
     pub fn awaits_database(&self) -> bool {
-        self.parts.observed.lock().is_waiting
+        !self.parts.observed.lock().database.is_current()
     }
 
     /// Whether this node may answer reads from its own database when it doesn't lead.
     pub fn reads_own_database(&self) -> bool {
-        !self.parts.observed.lock().lacks_writes && !self.parts.damage.avoids_own_file()
+        self.parts.observed.lock().database.may_serve_reads() && !self.parts.damage.avoids_own_file()
     }
 
     /// Returns the service that answers the Raft requests of other nodes.

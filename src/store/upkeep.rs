@@ -7,4 +7,5 @@ pub mod damage;
 pub mod free_space;
 pub mod maintenance;
 pub mod schedule;
+pub(crate) mod sharing;
 pub(crate) mod suspect;

@@ -320,6 +320,25 @@ tests:
         eval_time: 18m
         exp_samples: []
 
+  - name: all nodes report that writes stall
+    interval: 1m
+    input_series:
+      - {series: 'up{job="rqlite", cluster="a", instance="a1"}', values: 1x200}
+      - {series: 'rqlite_ready{job="rqlite", cluster="a", instance="a1"}', values: 1x200}
+      - {series: 'rqlite_problem{job="rqlite", cluster="a", instance="a1", kind="writes_stalled"}', values: 1x3 0x9}
+      - {series: 'rqlite_problem{job="rqlite", cluster="a", instance="a2", kind="writes_stalled"}', values: 1x3 0x9}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 2m
+        exp_samples:
+          - {labels: '{alertname="RqliteWritesStalled", cluster="a", severity="critical"}', value: 1}
+      - expr: *firing
+        eval_time: 5m
+        exp_samples: []
+
   - name: a slow link flaps, and the leader changes
     interval: 1m
     input_series:

@@ -28,7 +28,7 @@ const EXPECTED: &[(&str, &[&str])] = &[
     ("firewall", &["NotReady"]),
     ("repair", &["NodeRepaired"]),
     ("no majority", &["NodesDiffer"]),
-    ("damage", &["DataDamaged", "NotReady", "ClusterDown"]),
+    ("damage", &["DataDamaged", "NotReady", "ClusterDown", "WritesStalled"]),
     ("outside", &["BackupsStopped", "HistoryStopped", "FileRejected", "ChangesNotDelivered"]),
     ("bad store", &["HistoryHasGap", "VerificationFailed"]),
     ("small disk", &["DiskFillsUp"]),

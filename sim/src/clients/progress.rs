@@ -3,21 +3,25 @@
 //! The seed picks a quorum of the voters, which stay healthy and connected. Each of the other voters gets a
 //! [`LastingFault`]; in most runs the leader is among them. Writes, reads, transactions and backups must then succeed
 //! through each healthy node, each within [`RECOVERY_TIMEOUT`] or [`SLOW_RECOVERY_TIMEOUT`]. They must succeed twice,
-//! so that a cluster that works only intermittently doesn't pass.
+//! so that a cluster that works only intermittently doesn't pass. In half of the runs, other clients keep writing
+//! meanwhile.
 //!
 //! Before these faults begin, a node must flush its queued writes on a graceful shutdown, and the cluster must recover
-//! from an [`overload`].
+//! from an [`overload`]. A leader must also [stay](steady_leader) when no other node would do better.
 //!
 //! Source: `docs/guide/clusters.md`, `docs/guide/http-api.md#queued-writes`.
 
+use std::cell::Cell;
 use std::time::Duration;
 
+use futures::future::join_all;
 use rqlite::world::Event;
 use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use super::http::Client;
-use super::{backups, overload, reads, transactions, writes};
+use super::repeated::{CALL_TIMEOUT, Call, RETRY_INTERVAL, failure, succeeds_in_time};
+use super::{overload, steady_leader, writes};
 use crate::checks::invariants::queued;
 use crate::cluster::machine::Machine;
 use crate::cluster::shared::Shared;
@@ -36,22 +40,11 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(25);
 /// takes five heartbeat timeouts or more.
 const SLOW_RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Number of clients that keep writing. It is more than the log admits while its entries aren't applied.
+const BUSY_CLIENTS: usize = 6;
 
 /// Number of writes that are queued when a node is asked to stop.
 const QUEUED: usize = 5;
-
-#[derive(Clone, Copy, Debug)]
-enum Call {
-    Write,
-    QueuedWrite,
-    /// A read at this consistency level.
-    Read(&'static str),
-    Transaction,
-    Backup,
-}
 
 /// The calls that must succeed during the lasting faults.
 const CALLS: [Call; 7] = [
@@ -82,6 +75,12 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
             call_until_done(Call::Read("auto"), timeout, machine, client, shared).await;
         }
     }
+    let mut own_random = random.fork("steady");
+    // Slow links and disks can cost a leader its quorum without any fault.
+    if voters.len() > 1 && options.conditions.slowdown() == 1 && own_random.chance(1, 4) {
+        steady_leader::check(client, machines, &mut own_random, shared).await;
+        wait_until_synced(client, machines, shared).await;
+    }
     let mut own_random = random.fork("overload");
     if own_random.chance(1, 3) {
         overload::check(client, &mut own_random, options.conditions.slowdown(), shared).await;
@@ -98,22 +97,56 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
     }
     let draw = |machine: &&Machine| (machine.name().to_string(), LastingFault::draw(&mut random));
     let faults: Vec<_> = faulty.iter().map(draw).collect();
-    faulty.iter().zip(&faults).for_each(|(machine, (_, fault))| fault.begin(machine, machines, shared));
+
     let are_silent =
         faults.iter().all(|(_, fault)| matches!(fault, LastingFault::Down | LastingFault::Frozen | LastingFault::Mute));
     let timeout = if are_silent { timeout } else { SLOW_RECOVERY_TIMEOUT };
-    sleep(RETRY_INTERVAL).await;
-    for machine in healthy.iter().chain(&healthy) {
-        for call in CALLS {
-            if !succeeds_in_time(call, timeout, machine, client, shared).await {
-                return shared
-                    .history()
-                    .record_violation(format!("{}, with {faults:?}", failure(call, timeout, machine)));
-            }
+    let is_busy = Cell::new(random.chance(1, 2));
+    let busy = healthy.iter().cycle().take(BUSY_CLIENTS);
+    let busy = join_all(busy.map(|machine| keep_writing(client.sibling(), machine, &is_busy, shared)));
+    let story = async {
+        if is_busy.get() {
+            // Writes become so costly that some wait for admission to the log when the faults begin.
+            faulty.iter().for_each(|machine| machine.disk.slow_down("writer", RETRY_INTERVAL));
+            sleep(10 * RETRY_INTERVAL).await;
+            faulty.iter().for_each(|machine| machine.disk.speed_up());
         }
+        faulty.iter().zip(&faults).for_each(|(machine, (_, fault))| fault.begin(machine, machines, shared));
+        sleep(RETRY_INTERVAL).await;
+        let served = serve_all_calls(&healthy, timeout, client, shared).await;
+        is_busy.set(false);
+        served
+    };
+    if let (Err(why), _) = futures::join!(story, busy) {
+        return shared.history().record_violation(format!("{why}, with {faults:?}"));
     }
     shared.history().reached.note(Event::ProgressWithLastingFaults);
     LastingFault::end_all(machines, options, shared);
+}
+
+async fn serve_all_calls(
+    healthy: &[&Machine],
+    timeout: Duration,
+    client: &mut Client,
+    shared: &Shared,
+) -> Result<(), String> {
+    for machine in healthy.iter().chain(healthy) {
+        for call in CALLS {
+            if !succeeds_in_time(call, timeout, machine, client, shared).await {
+                return Err(failure(call, timeout, machine));
+            }
+        }
+    }
+    Ok(())
+}
+
+async fn keep_writing(mut client: Client, machine: &Machine, is_busy: &Cell<bool>, shared: &Shared) {
+    while is_busy.get() {
+        client.switch_to_machine(machine.name());
+        let statements = vec![append(shared.history().next_id())];
+        writes::execute(&mut client, statements, true, CALL_TIMEOUT, shared).await;
+        sleep(2 * RETRY_INTERVAL).await;
+    }
 }
 
 /// Checks that a node flushes its queued writes before it stops.
@@ -200,35 +233,4 @@ async fn call_until_done(call: Call, timeout: Duration, machine: &Machine, clien
             .history()
             .record_violation(format!("{}, although nothing is in its way", failure(call, timeout, machine)));
     }
-}
-
-fn failure(call: Call, timeout: Duration, machine: &Machine) -> String {
-    format!("progress: no {call:?} through {} within {timeout:?}", machine.name())
-}
-
-/// Repeats a call to one node until it succeeds. Returns false if that takes longer than `timeout`.
-async fn succeeds_in_time(
-    call: Call,
-    timeout: Duration,
-    machine: &Machine,
-    client: &mut Client,
-    shared: &Shared,
-) -> bool {
-    let deadline = Instant::now() + timeout;
-    while Instant::now() < deadline {
-        client.switch_to_machine(machine.name());
-        let statements = vec![append(shared.history().next_id())];
-        let is_done = match call {
-            Call::Write => writes::execute(client, statements, true, CALL_TIMEOUT, shared).await.is_some(),
-            Call::QueuedWrite => writes::push(client, statements, true, CALL_TIMEOUT, shared).await.is_some(),
-            Call::Read(level) => reads::read_at(client, level, CALL_TIMEOUT, shared).await,
-            Call::Transaction => transactions::commit_one(client, shared).await.is_some(),
-            Call::Backup => backups::plain(client, shared).await.is_ok(),
-        };
-        if is_done {
-            return true;
-        }
-        sleep(RETRY_INTERVAL).await;
-    }
-    false
 }

@@ -28,7 +28,12 @@ pub enum LastingFault {
     SlowLinks(Duration),
     /// Each of its fsyncs takes this long.
     SlowDisk(Duration),
+    /// Its fsyncs never return.
     HungDisk,
+    /// Neither do its writes, so it applies nothing either.
+    FrozenFileSystem,
+    /// Another program has filled its disk so far that the node refuses writes.
+    FullDisk,
 }
 
 impl LastingFault {
@@ -47,6 +52,8 @@ impl LastingFault {
             links,
             disk,
             Self::HungDisk,
+            Self::FrozenFileSystem,
+            Self::FullDisk,
         ])
     }
 
@@ -68,6 +75,14 @@ impl LastingFault {
             }),
             Self::SlowDisk(sync_time) => machine.disk.set_sync_time(sync_time),
             Self::HungDisk => machine.disk.set_sync_time(FOR_EVER),
+            Self::FrozenFileSystem => {
+                machine.disk.set_sync_time(FOR_EVER);
+                machine.disk.slow_down("writer", FOR_EVER);
+            }
+            Self::FullDisk => {
+                machine.disk.set_capacity(Some(machine.disk.used() + 20_000_000));
+                machine.disturb();
+            }
         }
     }
 
@@ -78,6 +93,8 @@ impl LastingFault {
         for machine in all {
             let name = machine.name();
             machine.disk.set_sync_time(options.sync_time(name));
+            machine.disk.speed_up();
+            machine.disk.set_capacity(None);
             for other in all.iter().map(Machine::name).filter(|other| *other != name) {
                 turmoil::repair(name, other);
                 shared.network.set_link(name, other, options.link(name, other));

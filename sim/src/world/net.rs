@@ -81,6 +81,8 @@ pub struct NetworkState {
     moved: Arc<Mutex<BTreeMap<String, Option<String>>>>,
     /// Whether names of nodes can't be looked up.
     is_dns_down: Arc<AtomicBool>,
+    /// Whether nodes can't open connections to each other.
+    refuses_connections: Arc<AtomicBool>,
 }
 
 /// One direction of a connection: from, to.
@@ -159,11 +161,7 @@ impl SimNet {
 
     /// Fails if the lookup of `address` fails.
     fn look_up(&self, address: &str, is_known: bool) -> io::Result<()> {
-        let is_node = address
-            .rsplit_once(':')
-            .and_then(|(_, port)| port.parse().ok())
-            .is_some_and(|port| RAFT_PORTS.contains(&port));
-        if is_node && !is_known && self.state.is_dns_down.load(Ordering::Relaxed) {
+        if is_node(address) && !is_known && self.state.is_dns_down.load(Ordering::Relaxed) {
             return Err(io::Error::other("no name server answers"));
         }
         Ok(())
@@ -182,6 +180,11 @@ impl SimNet {
         };
         Ok(Box::new(Traced { stream, net: self.clone(), ours, theirs, nodes, late: None }))
     }
+}
+
+/// Whether `address` has a port for connections between nodes.
+fn is_node(address: &str) -> bool {
+    address.rsplit_once(':').and_then(|(_, port)| port.parse().ok()).is_some_and(|port| RAFT_PORTS.contains(&port))
 }
 
 impl NetworkState {
@@ -219,6 +222,11 @@ impl NetworkState {
     /// Makes DNS lookups of nodes fail from now on, or work again.
     pub fn set_dns_down(&self, is_dns_down: bool) {
         self.is_dns_down.store(is_dns_down, Ordering::Relaxed);
+    }
+
+    /// Refuses new connections between nodes from now on, or accepts them again. Open connections keep working.
+    pub fn set_refuses_connections(&self, refuses: bool) {
+        self.refuses_connections.store(refuses, Ordering::Relaxed);
     }
 
     /// Returns the machine and port behind an address, as turmoil knows them.
@@ -291,6 +299,9 @@ impl Net for SimNet {
             let known = || self.known.lock();
             let is_known = known().contains(address);
             self.look_up(address, is_known)?;
+            if is_node(address) && self.state.refuses_connections.load(Ordering::Relaxed) {
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
             let route = self.state.route_of(address)?;
             let callee = route.rsplit_once(':').map_or("", |(machine, _)| machine);
             let link = self.state.link(Some(&(self.name.clone(), callee.into())));

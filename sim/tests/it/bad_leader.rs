@@ -3,6 +3,8 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
+use sim::clients::http::Client;
 use sim::nemesis::lasting::LastingFault;
 use sim::plan::conditions::Conditions;
 use tokio::time::{Instant, sleep};
@@ -45,7 +47,16 @@ fn a_leader_whose_disk_hangs_gives_way() {
 #[test]
 fn a_leader_whose_disk_is_very_slow_gives_way() {
     script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
-        replace_leader(&mut nodes, LastingFault::SlowDisk(Duration::from_millis(1_500)), 8).await;
+        let fault = LastingFault::SlowDisk(Duration::from_millis(1_500));
+        // Until a checkpoint, writes don't wait for the leader's disk, so there is no reason to give way.
+        nodes[0].afflict(fault, &nodes);
+        for _ in 0..20 {
+            nodes[1].client.post("/db/execute", WRITE, Duration::from_millis(500)).await.unwrap();
+            sleep(Duration::from_millis(500)).await;
+        }
+        assert!(nodes[0].leads());
+        let mut client = nodes[0].another_client();
+        let _ = tokio::join!(client.post("/snapshot", "", CALL_TIMEOUT), replace_leader(&mut nodes, fault, 8));
         let found = problems(&mut nodes[0]).await;
         assert!(found.contains("is slow: an fsync takes 150"), "{found}");
         nodes[0].disk.set_sync_time(Duration::ZERO);
@@ -91,6 +102,87 @@ fn a_leader_whose_answers_come_too_late_gives_way() {
 fn a_leader_that_nobody_can_call_gives_way() {
     script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
         replace_leader(&mut nodes, LastingFault::Shielded, 16).await;
+    });
+}
+
+#[test]
+fn a_leader_whose_disk_is_full_gives_way_to_a_node_with_space() {
+    script::three_nodes("0..2", Conditions::default(), async |mut nodes| {
+        nodes[1].disk.set_sync_time(Duration::from_millis(20));
+        nodes[2].afflict(LastingFault::FullDisk, &nodes);
+        replace_leader(&mut nodes, LastingFault::FullDisk, 8).await;
+        assert!(nodes[1].leads());
+    });
+}
+
+/// The log has all the entries that it admits, so no write shows that the disk hangs.
+#[test]
+fn a_busy_leader_whose_disk_hangs_gives_way() {
+    script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
+        nodes[0].slow_down("writer", Duration::from_millis(200));
+        for value in 2..14 {
+            nodes[0].insert(value).await;
+        }
+        nodes[0].slow_down("writer", Duration::from_secs(1_000));
+        let write = async |mut client: Client| client.post("/db/execute", WRITE, Duration::from_millis(500)).await;
+        join_all((0..30).map(|_| write(nodes[0].another_client()))).await;
+        expect_success(&mut nodes[1].client, "/db/execute?queue", WRITE).await;
+        replace_leader(&mut nodes, LastingFault::FrozenFileSystem, 8).await;
+        expect_success(&mut nodes[1].client, "/db/execute?queue&wait", WRITE).await;
+        assert!(problems(&mut nodes[0]).await.contains("the disk of /data hangs"));
+    });
+}
+
+#[test]
+fn a_leader_that_is_stuck_for_no_known_reason_gives_way() {
+    script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
+        nodes[0].slow_down("writer", Duration::from_secs(1_000));
+        let mut client = nodes[1].another_client();
+        let replacing = replace_leader(&mut nodes, LastingFault::SlowDisk(Duration::ZERO), 30);
+        let (pending, ()) = tokio::join!(client.post("/db/execute", WRITE, CALL_TIMEOUT), replacing);
+        assert!(pending.unwrap().text().contains("leadership lost"));
+    });
+}
+
+#[test]
+fn a_leader_stays_if_no_node_can_open_connections() {
+    script::three_nodes("0..1", Conditions::default(), async |[mut leader, ..]| {
+        sleep(Duration::from_secs(6)).await;
+        leader.refuse_connections();
+        for _ in 0..30 {
+            expect_success(&mut leader.client, "/db/execute", WRITE).await;
+            sleep(Duration::from_secs(1)).await;
+        }
+    });
+}
+
+#[test]
+fn a_leader_stays_during_a_long_statement_and_all_nodes_report_the_stall() {
+    script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
+        nodes[0].disk.set_sync_time(Duration::from_millis(400));
+        nodes.iter().for_each(|node| node.disk.hold_up("writer", Duration::from_secs(40)));
+        assert!(nodes[0].client.post("/db/execute", WRITE, Duration::from_secs(35)).await.is_err());
+        assert!(nodes[0].leads());
+        for node in &mut nodes {
+            expect_success(&mut node.client, "/db/query", READ).await;
+            assert!(problems(node).await.contains("writes_stalled"));
+        }
+        sleep(Duration::from_secs(10)).await;
+        for node in &mut nodes {
+            assert!(!problems(node).await.contains("writes_stalled"));
+        }
+    });
+}
+
+#[test]
+fn a_stopping_leader_passes_over_a_follower_that_still_applies_its_log() {
+    script::three_nodes("0..1", Conditions::default(), async |[mut leader, current, late]| {
+        current.disk.set_sync_time(Duration::from_millis(20));
+        late.slow_down("writer", Duration::from_secs(20));
+        leader.insert(2).await;
+        sleep(Duration::from_secs(2)).await;
+        leader.stop().await;
+        assert!(current.leads());
     });
 }
 

@@ -30,21 +30,21 @@ fn a_queued_write_waits_for_a_leader_however_long() {
     });
 }
 
-/// The leader's disk is so full that it refuses all writes for a while, both from its own queue and from the queue of
+/// Both disks are so full that the leader refuses all writes for a while, both from its own queue and from the queue of
 /// its follower.
 #[test]
 fn a_queued_write_waits_until_the_leader_has_disk_space() {
-    script::cluster(1, &["n1", VOTER], &[], async |[mut leader, mut follower], [disk, _]| {
+    script::cluster(1, &["n1", VOTER], &[], async |[mut leader, mut follower], disks| {
         execute(&mut follower, CREATE).await;
         hand_over(&mut leader, "n1").await;
         // Leave less free space than the node's reserve.
-        disk.set_size(Some(disk.used() + (20 << 20)));
+        disks.iter().for_each(|disk| disk.set_size(Some(disk.used() + (20 << 20))));
         sleep(Duration::from_secs(2)).await;
         for node in [&mut leader, &mut follower] {
             let queued = node.post("/db/execute?queue&wait&timeout=3s", INSERT, CALL_TIMEOUT).await;
             assert_eq!(queued.unwrap().status, 408);
         }
-        disk.set_size(None);
+        disks.iter().for_each(|disk| disk.set_size(None));
         for node in [&mut leader, &mut follower] {
             retry_post(node, "/db/execute?queue&wait", "[]").await;
         }

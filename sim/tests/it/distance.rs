@@ -111,6 +111,20 @@ fn a_write_takes_one_round_trip() {
     });
 }
 
+#[test]
+fn a_write_between_zones_takes_one_round_trip() {
+    script::three_nodes("0..1", Conditions { round_trip_ms: 20, ..FAR }, async |[mut leader, _second, _third]| {
+        let mut times = Vec::new();
+        for _ in 0..40 {
+            let began = Instant::now();
+            expect_success(&mut leader.client, "/db/execute", WRITE).await;
+            times.push(began.elapsed());
+        }
+        times.sort();
+        assert!(times[20] < Duration::from_millis(40), "{times:?}");
+    });
+}
+
 /// A purge takes four fsyncs, which together are longer than the heartbeat timeout.
 #[test]
 fn a_purge_on_a_slow_disk_costs_no_leadership() {

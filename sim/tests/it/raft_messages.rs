@@ -82,6 +82,7 @@ fn entries(first: u64, last: u64) -> Request {
         committed: Some((&log_id(1, last)).into()),
         entries: (first..=last).map(entry).collect(),
         findings: None,
+        trouble: None,
     })
 }
 

@@ -33,8 +33,9 @@ slow. If most are lost for good, recover the cluster <small>(docs/guide/clusters
 <h3 id="help-a-node-cant-call-the-leader" tabindex="-1">A node can&#39;t call the leader</h3>
 <p>The leader reaches this node, but not the other way round, so the node can&#39;t forward requests. Check any firewall in front of the leader&#39;s
 Raft port, and the leader&#39;s <code>-raft-adv-addr</code>. If a majority of the voters can&#39;t call the leader, it
-gives way <small>(docs/guide/clusters.md#when-a-leader-gives-way)</small> by itself. Otherwise, <code>.stepdown</code> in a shell that is connected to the leader makes another
-node lead.</p>
+gives way <small>(docs/guide/clusters.md#when-a-leader-gives-way)</small> by itself to a node that they can call. If only this node can&#39;t, <code>.stepdown</code> in a shell
+that is connected to the leader makes another node lead. If no node can call any other, check their certificates, and restart none of them: the leader
+still takes writes over its open connections.</p>
 <h3 id="help-a-node-was-removed" tabindex="-1">A node was removed</h3>
 <p>Somebody has removed it, or it was away for longer than <code>-raft-reap-node-timeout</code>. It answers only reads at level <code>none</code>, with old data. Stop it, or start
 it with <code>-join</code> to add it again.</p>
@@ -43,6 +44,11 @@ it with <code>-join</code> to add it again.</p>
 <h3 id="help-the-leader-changes-often" tabindex="-1">The leader changes often</h3>
 <p>There were more than five changes in ten minutes, and more than the cluster has voters. Each one delays requests, and can fail writes in flight. The usual causes are a slow
 <a href="#/help/a-disk-is-slow">disk</a> or <a href="#/help/a-link-is-slow">link</a>, too little CPU, or lost packets. Remove the cause, or raise Raft&#39;s timeouts <small>(docs/guide/clusters.md#rafts-timeouts)</small>.</p>
+<h3 id="help-no-write-is-completed" tabindex="-1">No write is completed</h3>
+<p>For ten seconds, the leader has refused writes or kept them waiting, and hasn&#39;t given way <small>(docs/guide/clusters.md#when-a-leader-gives-way)</small>. Every
+node reports this, with the reason. It doesn&#39;t make a node unready, because reads go on.</p>
+<p>A long statement <small>(docs/guide/operations.md#long-statements)</small>, an undo or a transaction that holds the write lock ends by itself. For any other reason, the other
+voters have a problem too, so look at each node&#39;s: usually their disks are <a href="#/help/the-disk-fills-up">full</a> or <a href="#/help/a-disk-is-slow">slow</a>.</p>
 <h3 id="help-requests-time-out-but-all-nodes-are-ready" tabindex="-1">Requests time out, but all nodes are ready</h3>
 <p>The leader has more work than it can do, or one long statement <small>(docs/guide/operations.md#long-statements)</small> keeps all other writes waiting. <code>-log-slow</code> names the
 costly statements. No restart is needed: the node recovers by itself <small>(docs/guide/operations.md#overload)</small> when the load falls. If the processors stay busy after the
@@ -63,8 +69,8 @@ which is 400 ms by default. The report also ends after a minute without writes, 
 <li><code>the disk of DIR hangs: a write to the log has been waiting for 12 s</code>. The write has taken more than two heartbeat timeouts, and more than twice
 as long as the fsyncs before it.</li>
 </ul>
-<p>A leader gives way <small>(docs/guide/clusters.md#when-a-leader-gives-way)</small> by itself if its disk hangs, if each fsync takes a whole heartbeat timeout, or if
-slow fsyncs hold up all writes for two heartbeat timeouts. It does so only if another voter&#39;s disk is four times faster.</p>
+<p>A leader gives way <small>(docs/guide/clusters.md#when-a-leader-gives-way)</small> by itself if its disk delays writes by more than a heartbeat timeout, and
+another voter&#39;s disk is four times faster.</p>
 <p><code>rqlite_log_sync_duration_seconds</code> shows the latency over time. Look for another process that uses the disk, a cloud volume at its IOPS limit, and I/O
 errors in the kernel&#39;s log.</p>
 <p>The default flags suit fsyncs of up to 300 ms. If the disk stays slower, raise Raft&#39;s timeouts <small>(docs/guide/clusters.md#rafts-timeouts)</small> on all nodes.</p>

@@ -63,6 +63,10 @@ pub(super) fn examine(api: &Api, memory: &mut Memory, has_stepped_down: bool) ->
             Problem::new(&kind::UNREADABLE, "the database can't be opened for reads").refusing(lines)
         }));
         found.extend(repair(api, store, memory));
+        let stall = store.leadership().stall();
+        found.extend(
+            stall.map(|why| Problem::new(&kind::WRITES_STALLED, format!("the cluster completes no writes: {why}"))),
+        );
         found.extend(cluster(store, memory));
         found.extend(slow_disk(api, store));
         found.extend(slow_links(api, store));
@@ -177,6 +181,16 @@ fn damage(api: &Api, store: &Store) -> Option<Problem> {
         let lines = format!("{NOT_READY}: {}", problem.text);
         problem.refusing(lines)
     };
+    let lacking = store.damage().lacking_bytes();
+    if lacking > 0 && (store.attester().is_distrusted() || store.damage().is_damaged()) {
+        let text = format!(
+            "the database is damaged or wrong, and the disk of {} lacks {} of space for a copy from a healthy node. \
+             Free that much, or remove the node and let it join with an empty data directory",
+            api.config.data_dir.display(),
+            friendly(lacking)
+        );
+        return Some(unready(Problem::new(&kind::DAMAGED, text).about(Subject::Remedy(Remedy::FreeSpace))));
+    }
     if store.attester().is_distrusted() {
         let text = "the data of this node is wrong, and is being replaced";
         return Some(unready(Problem::new(&kind::DAMAGED, text).logged()));

@@ -45,6 +45,7 @@ kinds! {
     STARTING = "starting", Warning, "a-node-is-still-starting", None;
     NO_LEADER = "no_leader", Warning, "there-is-no-leader", None;
     LEADER_UNREACHABLE = "leader_unreachable", Warning, "a-node-cant-call-the-leader", None;
+    WRITES_STALLED = "writes_stalled", Warning, "no-write-is-completed", Some("writes are no longer stalled");
     REMOVED = "removed", Warning, "a-node-was-removed", None;
     DISK_FULL = "disk_full", Error, "the-disk-fills-up", None;
     UNREADABLE = "unreadable", Warning, "the-database-cant-be-opened", None;
@@ -132,6 +133,8 @@ pub(super) enum Wait {
 pub(super) enum Remedy {
     /// Another node sends its database.
     Repair,
+    /// An operator has to make room for the database of another node.
+    FreeSpace,
     /// The node rebuilds the database from its log.
     Rebuild,
     /// There is no advice until the automatic backups have started.
@@ -180,6 +183,7 @@ impl Problem {
     /// Whether this problem has turned into the problem `next`, and so isn't really over.
     pub(super) fn is_followed_by(&self, next: &Self) -> bool {
         [DAMAGED, CHECKING].contains(self.kind) && [DAMAGED, REPAIRED].contains(next.kind)
+            || *self.kind == WRITES_STALLED && *next.kind == NO_LEADER
             || *self.kind == NODES_DIFFER && *next.kind == DAMAGED
             || *self.kind == BACKUPS_BEHIND && [BACKUPS_FAIL, ARCHIVE_FAILS].contains(next.kind)
     }

@@ -71,6 +71,8 @@ pub(crate) enum Job {
     Sync {
         done: Done,
     },
+    /// See [`super::Log::measure_disk`].
+    Measure,
 }
 
 type Done = oneshot::Sender<io::Result<()>>;
@@ -132,7 +134,7 @@ impl Shared {
                 queue.bytes += entries.iter().map(weight).sum::<usize>();
                 queue.bytes >= WRITE_BUFFER_BYTES
             }
-            Job::Vote { .. } | Job::Truncate { .. } | Job::Purge { .. } | Job::Sync { .. } => true,
+            Job::Vote { .. } | Job::Truncate { .. } | Job::Purge { .. } | Job::Sync { .. } | Job::Measure => true,
         };
         queue.jobs.push_back(job);
         (is_urgent || !queue.is_held) && queue.schedule()
@@ -153,6 +155,12 @@ impl Shared {
     /// Marks a drain as scheduled. Returns true if the caller must submit the drain to the lane.
     pub(crate) fn schedule(&self) -> bool {
         self.queue().schedule()
+    }
+
+    /// Whether the lane has nothing to do.
+    pub(crate) fn is_idle(&self) -> bool {
+        let queue = self.queue();
+        queue.jobs.is_empty() && queue.draining_since.is_none()
     }
 
     /// Returns for how long the lane has been working on its current jobs; zero if it is idle.
@@ -306,6 +314,7 @@ impl Writer {
             Job::Truncate { cut, last, done } => self.answer(done, |writer| writer.truncate(cut, last)),
             Job::Purge { upto } => self.attempt(|writer| writer.sync().and_then(|()| writer.purge(upto))),
             Job::Sync { done } => self.answer(done, |_| Ok(())),
+            Job::Measure => self.attempt(Self::measure),
         }
     }
 
@@ -481,6 +490,17 @@ impl Writer {
             }
         }
         Ok(())
+    }
+
+    /// Writes a zero behind the last record, where there is one already, and syncs it. That takes no space, and an fsync
+    /// without a write might never reach the disk.
+    fn measure(&mut self) -> Result<(), Error> {
+        let Some(Active { file, segment, .. }) = &self.active else { return Ok(()) };
+        if segment.end < segment.bytes {
+            file.write_at(&[0], segment.end).context("write", &segment.path)?;
+        }
+        self.dirty = true;
+        self.sync()
     }
 
     fn sync_active(&mut self) -> Result<(), Error> {

@@ -29,6 +29,7 @@ use prost::Message;
 
 use super::{Machine, Response};
 use crate::applied::Applied;
+use crate::observed::DatabaseCondition;
 use crate::types::{Entry, LogId};
 use rqlite_base::world::Event;
 use rqlite_db::command::{self, Command, Kind, Recompute, Settings};
@@ -44,7 +45,7 @@ pub(crate) struct PassedOver {
     /// Name of the data directory of the node that `Recompute` has chosen; empty if no node was chosen.
     pub chosen: String,
     /// Whether this node's data is wrong.
-    pub is_distrusted: bool,
+    is_distrusted: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,6 +71,15 @@ impl PassedOver {
 }
 
 impl Machine {
+    pub(super) fn condition(&self) -> DatabaseCondition {
+        match (&self.passed_over, self.abandoned) {
+            (Some(PassedOver { is_distrusted: true, .. }), _) => DatabaseCondition::Distrusted,
+            (over, Some(it)) => DatabaseCondition::Abandoned { lacks_writes: it.lacks_writes || over.is_some() },
+            (Some(_), None) => DatabaseCondition::Behind,
+            (None, None) => DatabaseCondition::Current,
+        }
+    }
+
     /// If the first of `entries` must not be applied, skips all of them, and returns an answer for each.
     pub(super) fn pass_over(&mut self, entries: &[(Entry, bool)]) -> Option<Vec<Response>> {
         let first = &entries.first()?.0;

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
@@ -96,11 +97,11 @@ impl Receiver {
             return Ok(Err("another snapshot is being received".into()));
         };
         let directory = self.paths.temporary();
-        match self.world.disk.free_space(&directory) {
-            Ok(free) if free < request.size.saturating_add(FREE_MIN) => {
-                return Ok(Err(format!("insufficient disk space: need {} bytes, {free} free", request.size)));
-            }
-            _ => {}
+        let need = request.size.saturating_add(FREE_MIN);
+        let free = self.world.disk.free_space(&directory).unwrap_or(u64::MAX);
+        self.raft.lacking_bytes.store(need.saturating_sub(free), Ordering::Relaxed);
+        if free < need {
+            return Ok(Err(format!("insufficient disk space: need {need} bytes, {free} free")));
         }
         let changes_from = if applied.captures {
             Some(self.raft.machine.call(|machine| machine.applied().changes).await)

@@ -83,9 +83,8 @@ async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {
     // leader also commits entries that were not committed before.
     parts.consistency.read_index(PREPARE_TIMEOUT).await?;
     parts.raft.wait_applied(parts.raft.log.last().map(|id| id.index), PREPARE_TIMEOUT).await?;
-    if parts.observed.lock().is_waiting {
-        // A node that waits for another node's database can neither read nor write. `SqliteUpgrade` transfers its
-        // leadership.
+    if !parts.observed.lock().database.is_current() {
+        // A node that waits for another node's database can neither read nor write. It gives way.
         return Err(Error::LeaderNotFound);
     }
     parts.leadership.lease.grant(term);

@@ -105,6 +105,8 @@ pub struct Leadership {
     pub(crate) last_led: Mutex<Instant>,
     /// See [`Members::set_removed`](crate::membership::members::Members::set_removed).
     pub(crate) is_removed: AtomicBool,
+    /// Number of calls of [`Leadership::abandon_pending_work`].
+    pub(crate) abandonments: AtomicU64,
 }
 
 impl Leadership {
@@ -247,10 +249,10 @@ impl Leadership {
         own.map(|node| node.wants_vote).filter(|_| !self.is_removed.load(Ordering::Relaxed))
     }
 
-    /// Records a leader that this node has failed to connect to, or `None` after a call has succeeded. The next answer
-    /// to a heartbeat reports this to the leader.
-    pub fn set_unreachable(&self, leader: Option<&str>) {
-        self.raft.contact.set_unreachable(leader);
+    /// Returns why the leader has completed no write for a long time, if that is so.
+    pub fn stall(&self) -> Option<String> {
+        let trouble = self.raft.network.reports.leaders_trouble()?;
+        Some(trouble.stall).filter(|stall| !stall.is_empty() && self.has_leader())
     }
 
     /// Notes until when this node has had its quorum. Over a slow link, it may have had it only between two calls.
@@ -353,14 +355,22 @@ impl Leadership {
     ) -> Result<T, Error> {
         let mut work = std::pin::pin!(work);
         let mut known = Instant::now();
+        let abandonments = || self.abandonments.load(Ordering::Relaxed);
+        let before = abandonments();
         loop {
             match tokio::time::timeout(self.options.timing.leader_lease_timeout / 4, work.as_mut()).await {
                 Ok(done) => return Ok(done),
-                Err(_) if self.has_leader() => known = Instant::now(),
+                Err(_) if self.has_leader() && abandonments() == before => known = Instant::now(),
                 Err(_) if known.elapsed() > grace_period => return Err(Error::QuorumLost),
                 Err(_) => {}
             }
         }
+    }
+
+    /// Lets the running calls of [`Leadership::while_leader_is_known`] fail after their grace periods. This node may
+    /// never apply their entries, and the write queues of healthy nodes may be waiting for them.
+    pub(crate) fn abandon_pending_work(&self) {
+        self.abandonments.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Whether this node knows of a leader that is still a member.

@@ -32,6 +32,7 @@ use crate::upkeep::checkpoint::Checkpointer;
 use crate::upkeep::damage::Damage;
 use crate::upkeep::free_space::FreeSpace;
 use crate::upkeep::schedule::Schedule;
+use crate::upkeep::sharing::Sharing;
 use crate::{Options, Store};
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{Lane, World};
@@ -117,13 +118,15 @@ impl Parts {
             lease: ReadLease::default(),
             gate: Default::default(),
             last_led: Instant::now().into(),
-            is_removed: Default::default()
+            is_removed: Default::default(),
+            abandonments: Default::default()
         });
         let leased = Arc::downgrade(&leadership);
         world.chaos.opened(Box::new(move || leased.upgrade()?.read_lease_term()));
         let members = part!(Members {
             world, options, metrics, raft, client, observed, leadership;
-            join_lock: Default::default()
+            join_lock: Default::default(),
+            due_index: Default::default()
         });
         let damage = part!(Damage {
             world, paths, options, raft, readers, observed, leadership, members, fatal;
@@ -186,6 +189,7 @@ impl Parts {
         });
         let recorded_changes = part!(RecordedChanges { paths, options, machine, observed, members, proposer });
         let settings = part!(ClusterSettings { options, observed, leadership, members, format_version, proposer, readers; schema: Mutex::default() });
+        let sharing = part!(Sharing { raft, checkpointer, damage; refusals: Mutex::default() });
         let sqlite_upgrade = part!(SqliteUpgrade {
             world,
             options,
@@ -194,7 +198,7 @@ impl Parts {
             leadership,
             members,
             proposer,
-            checkpointer,
+            sharing,
             archive,
             damage
         });

@@ -5,19 +5,18 @@
 //! join       a node asks to join, or is removed ─┐
 //! promote    a joined node has caught up        ─┼─► change ─► one log entry
 //!            a member has moved                 ─┘
-//! hand_over  transfers leadership
-//! give_way   decides that this node should no longer lead
+//! hand_over  transfers leadership to one of the candidates
 //! ```
 
-pub mod give_way;
 pub mod hand_over;
 pub mod join;
 pub mod promote;
 
+mod candidates;
 mod change;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -114,6 +113,8 @@ pub struct Members {
     /// Held while a node joins, and during a boot until the discarded log is purged: a new member must never be sent
     /// that log (`docs/design/hazards.md#h12`).
     pub(crate) join_lock: tokio::sync::Mutex<()>,
+    /// On a leader, the commit index of one heartbeat timeout ago. A node that keeps up has applied that entry.
+    pub(crate) due_index: AtomicU64,
 }
 
 impl Members {

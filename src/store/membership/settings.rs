@@ -215,7 +215,10 @@ impl ClusterSettings {
     async fn agree(&self) -> Result<(), Error> {
         // A node that skips entries doesn't see their effect, and would propose the same change again and again. The
         // first settings of a new cluster are proposed by `src/store/leadership/leader.rs`.
-        if !self.leadership.is_leader() || self.observed.lock().is_waiting || self.agreed_foreign_keys().is_none() {
+        if !self.leadership.is_leader()
+            || !self.observed.lock().database.is_current()
+            || self.agreed_foreign_keys().is_none()
+        {
             return Ok(());
         }
         let (settings, _no_joins) = self.next_settings();

@@ -26,8 +26,8 @@ use crate::leadership::role::Leadership;
 use crate::past::archive::Archive;
 use crate::past::replay::extensions;
 use crate::statements::proposer::Proposer;
-use crate::upkeep::checkpoint::{Checkpointer, Purge};
 use crate::upkeep::damage::Damage;
+use crate::upkeep::sharing::Sharing;
 use crate::{Error, Store};
 use rqlite_base::format_version::LATEST;
 use rqlite_base::world::{Event, World};
@@ -40,9 +40,6 @@ const LEADER_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How often a follower checks whether others lack its database.
 const FOLLOWER_INTERVAL: Duration = Duration::from_secs(1);
-
-/// How long a voter may take to take over leadership.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// How long a node that stops waits for the last entries of its log.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -89,8 +86,7 @@ impl MemberStatus {
 enum Action {
     /// Make the cluster require the SQLite with this fingerprint.
     Require(String),
-    /// Transfer leadership to this voter, because it can apply the log and this node can't.
-    HandOver(String),
+
     /// No member can apply the log with the SQLite that it was written for, so this node applies it with its own.
     Recompute,
 }
@@ -104,10 +100,10 @@ fn decide(
     voters: &[MemberStatus],
     replicas: &[MemberStatus],
 ) -> Option<Action> {
-    let mut ready = voters.iter().filter(|voter| voter.is_waiting == Some(false) && !voter.is_damaged);
     if let Some(stuck) = stuck {
-        if let Some(voter) = ready.next() {
-            return Some(Action::HandOver(voter.id.clone()));
+        // This leader gives way to a voter that can apply the log.
+        if voters.iter().any(|voter| voter.is_waiting == Some(false) && !voter.is_damaged) {
+            return None;
         }
         // A non-voter can't lead. But it sends its database to the other nodes once the cluster requires their SQLite.
         let can_send =
@@ -126,11 +122,7 @@ fn decide(
         .into_iter()
         .find(|(_, count)| count * 2 > voters.len() + 1)
         .map_or(agreed, |(fingerprint, _)| fingerprint);
-    if most != agreed {
-        return Some(Action::Require(most.into()));
-    }
-    let able = ready.find(|voter| voter.fingerprint.as_deref() == Some(agreed)).filter(|_| ours != agreed);
-    able.map(|voter| Action::HandOver(voter.id.clone()))
+    (most != agreed).then(|| Action::Require(most.into()))
 }
 
 /// Changes the cluster's SQLite when most voters have another one, and sends the database to nodes that lack it. Never
@@ -148,7 +140,7 @@ pub struct SqliteUpgrade {
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
     pub(crate) proposer: Arc<Proposer>,
-    pub(crate) checkpointer: Arc<Checkpointer>,
+    pub(crate) sharing: Arc<Sharing>,
     pub(crate) archive: Arc<Archive>,
     pub(crate) damage: Arc<Damage>,
 }
@@ -189,12 +181,14 @@ impl SqliteUpgrade {
         loop {
             let is_leader = self.leadership.is_leader();
             sleep(if is_leader { LEADER_INTERVAL } else { FOLLOWER_INTERVAL }).await;
-            if self.observed.lock().is_waiting && self.raft.machine.call(|machine| machine.missing()).await.is_some() {
+            if !self.observed.lock().database.is_current()
+                && self.raft.machine.call(|machine| machine.missing()).await.is_some()
+            {
                 // This node was chosen to recompute the entries that no other node can apply.
                 let _ = self.raft.catch_up().await;
             }
-            stuck_since = stuck_since.filter(|_| is_leader && self.observed.lock().is_waiting);
-            if is_leader && self.observed.lock().is_waiting {
+            stuck_since = stuck_since.filter(|_| is_leader && !self.observed.lock().database.is_current());
+            if is_leader && !self.observed.lock().database.is_current() {
                 stuck_since.get_or_insert_with(Instant::now);
             }
             let stuck = stuck_since.map(|since| since.elapsed());
@@ -206,8 +200,8 @@ impl SqliteUpgrade {
         }
     }
 
-    /// One check on the leader. Switches the cluster to another SQLite if a majority of voters has it, transfers
-    /// leadership if another voter can apply the log and this node can't, and sends the database to nodes that lack it.
+    /// One check on the leader. Switches the cluster to another SQLite if a majority of voters has it, and
+    /// sends the database to nodes that lack it.
     /// `has_logged` says whether the error that needs an operator has already been logged.
     async fn lead(&self, stuck: Option<Duration>, has_logged: &mut bool) -> Result<(), Error> {
         let (agreed, _) = self.agreed();
@@ -227,19 +221,6 @@ impl SqliteUpgrade {
                 self.proposer.propose(Kind::Settings(settings)).await?;
                 self.world.chaos.note(Event::SqliteFingerprintChanged);
                 self.archive.wake();
-                return Ok(());
-            }
-            Some(Action::HandOver(to)) => {
-                let Observed { is_distrusted, is_abandoned, .. } = *self.observed.lock();
-                let has = if is_distrusted || is_abandoned {
-                    "undamaged data"
-                } else {
-                    "the SQLite that the cluster requires"
-                };
-                tracing::info!("handing leadership to node {to}, which has {has}");
-                if let Err(error) = self.members.step_down(Some(&to), HAND_OVER_TIMEOUT).await {
-                    tracing::warn!("node {to} did not take over leadership: {error}");
-                }
                 return Ok(());
             }
             // Recomputing doesn't help with a corrupt database. `Damage` tells the operator what does.
@@ -266,13 +247,13 @@ impl SqliteUpgrade {
         }
         let needs = |node: &MemberStatus| node.is_waiting == Some(true) && node.fingerprint.as_ref() == Some(&agreed);
         let nodes = voters.into_iter().chain(replicas).filter(needs);
-        self.share(nodes.map(|node| node.id).collect()).await
+        self.sharing.send(nodes.map(|node| node.id).collect()).await
     }
 
     /// Returns the fingerprint that the end of the log requires, and whether this node has skipped entries.
     fn agreed(&self) -> (String, bool) {
         let observed = self.observed.lock();
-        (observed.required_fingerprint.clone(), observed.is_waiting)
+        (observed.required_fingerprint.clone(), !observed.database.is_current())
     }
 
     /// Whether the next entries that this node has to apply were written for different extensions than it has.
@@ -290,7 +271,7 @@ impl SqliteUpgrade {
             let is_chosen = !chosen.is_empty() && member.node.instance == chosen;
             let fingerprint = self.members.hello(&member.id).map(|hello| hello.fingerprint);
             let report = self.raft.network.reports.of(&member.id);
-            let is_damaged = report.is_some_and(|report| report.is_damaged);
+            let is_damaged = report.as_ref().is_some_and(|report| report.is_damaged);
             MemberStatus {
                 id: member.id,
                 fingerprint,
@@ -313,30 +294,15 @@ impl SqliteUpgrade {
             && self.raft.network.attestation.findings().needs_database
             && !is_waiting
         {
-            return self.share(vec![leader.id]).await;
+            return self.sharing.send(vec![leader.id]).await;
         }
         if agreed.is_empty() || agreed == self.members.identity().fingerprint() {
             return Ok(());
         }
         let has_it = |id: &str| self.members.hello(id).is_some_and(|hello| hello.fingerprint == agreed);
-        self.share(self.members.list().into_iter().map(|member| member.id).filter(|id| has_it(id)).collect()).await
-    }
-
-    /// Sends this node's database to the first of `nodes` that needs it and can take it.
-    async fn share(&self, nodes: Vec<String>) -> Result<(), Error> {
-        if nodes.is_empty() || self.damage.is_damaged() {
-            return Ok(());
-        }
-        // The database is sent as of the last checkpoint, which may be older than the switch.
-        self.checkpointer.run(Purge::Window).await;
-        let mut last = Ok(());
-        for node in nodes {
-            last = self.raft.share_database(&node).await;
-            if last.is_ok() {
-                break;
-            }
-        }
-        Ok(last?)
+        self.sharing
+            .send(self.members.list().into_iter().map(|member| member.id).filter(|id| has_it(id)).collect())
+            .await
     }
 }
 
@@ -347,7 +313,6 @@ mod tests {
     #[test]
     fn the_sqlite_of_most_voters_is_required() {
         let require = |fingerprint: &str| Some(Action::Require(fingerprint.into()));
-        let hand_over = |id: &str| Some(Action::HandOver(id.into()));
         check("new", "old", &[], require("new"));
         check("old", "old", &["old", "old"], None);
         check("old", "old", &["new waits", "old"], None);
@@ -358,9 +323,9 @@ mod tests {
         check("old", "old", &["new waits", "new waits", "old"], None);
         // The change is made, and this leader still has the old version.
         check("old", "new", &["new waits", "new waits"], None);
-        check("old", "new", &["new waits", "new"], hand_over("2"));
+        check("old", "new", &["new waits", "new"], None);
         // A leader with the new version, before the change.
-        check("new", "old", &["old waits", "old"], hand_over("2"));
+        check("new", "old", &["old waits", "old"], None);
 
         /// Each voter is described by its fingerprint, and whether it waits.
         #[track_caller]
@@ -372,10 +337,9 @@ mod tests {
     /// What a leader does that can't apply the log.
     #[test]
     fn only_a_leader_whom_nobody_can_help_recomputes() {
-        let hand_over = |id: &str| Some(Action::HandOver(id.into()));
         let recompute = Some(Action::Recompute);
         check(0, &[], &[], recompute.clone());
-        check(0, &["new waits", "old"], &[], hand_over("2"));
+        check(0, &["new waits", "old"], &[], None);
         check(0, &["new waits", "new waits"], &[], recompute.clone());
         // A node that doesn't answer may have the database.
         check(1, &["new waits", "?"], &[], None);

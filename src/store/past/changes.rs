@@ -42,7 +42,7 @@ impl RecordedChanges {
 
     /// Tells all nodes that all changes before the change `number` have been delivered.
     pub async fn set_delivered(&self, number: u64) -> Result<(), Error> {
-        if self.observed.lock().is_waiting {
+        if !self.observed.lock().database.is_current() {
             // A node that waits for another node's database would skip the entry.
             return Err(Error::LeaderNotFound);
         }

@@ -110,7 +110,10 @@ impl Consistency {
     /// it starts from.
     pub fn is_ready(&self) -> bool {
         let is_applied = self.raft.state().applied() >= self.ready_at;
-        is_applied && !self.awaits_settings() && !self.awaits_backup() && !self.observed.lock().lacks_writes
+        is_applied
+            && !self.awaits_settings()
+            && !self.awaits_backup()
+            && self.observed.lock().database.may_serve_reads()
     }
 
     /// Whether this node leads a new cluster whose first settings, such as `-fk`, aren't applied yet.
@@ -164,7 +167,7 @@ impl Consistency {
 
     /// Fails if the database lacks entries that Raft counts as applied, because this node had to skip them.
     fn check_has_writes(&self) -> Result<(), Error> {
-        if self.observed.lock().lacks_writes { Err(Error::LeaderNotFound) } else { Ok(()) }
+        if self.observed.lock().database.may_serve_reads() { Ok(()) } else { Err(Error::LeaderNotFound) }
     }
 
     /// Returns the index up to which a node must have applied the log to have everything that was acknowledged before

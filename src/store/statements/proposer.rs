@@ -21,7 +21,7 @@ use rqlite_db::budget::{STATEMENT_STEPS, STEPS_PER_MS};
 use rqlite_db::command::{Author, Command, Kind, Limits, StreamState};
 use rqlite_raft::Raft;
 use rqlite_raft::consensus::Proposed;
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::{DatabaseCondition, Observed};
 use rqlite_raft::state::Role;
 use rqlite_raft::types::{NodeId, Payload};
 
@@ -171,15 +171,14 @@ impl Proposer {
     /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has skipped no entry.
     pub(crate) fn applies_all_entries(&self) -> bool {
         let observed = self.observed.lock();
-        observed.fingerprint == self.members.identity().fingerprint() && !observed.is_waiting
+        observed.fingerprint == self.members.identity().fingerprint() && observed.database.is_current()
     }
 
     /// Whether this node skips entries only because it has abandoned its corrupt database.
     pub(crate) fn has_only_abandoned(&self) -> bool {
         let observed = self.observed.lock();
         let ours = self.members.identity().fingerprint();
-        observed.is_abandoned
-            && !observed.is_distrusted
+        matches!(observed.database, DatabaseCondition::Abandoned { .. })
             && observed.fingerprint == ours
             && observed.required_fingerprint == ours
     }
@@ -197,7 +196,8 @@ impl Proposer {
     fn load(&self) -> Load {
         let last = self.raft.log.last().map_or(0, |id| id.index);
         let state = self.raft.state();
-        if state.role() != Role::Leader {
+        // Raft's role doesn't change while a hung disk keeps this node from storing the next term.
+        if state.role() != Role::Leader || self.leadership.lease.is_given_up(state.term()) {
             // The write is about to be refused, and sent to the next leader.
             return Load::default();
         }

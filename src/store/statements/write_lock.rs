@@ -163,6 +163,12 @@ impl WriteLock {
         }
     }
 
+    /// Whether a write waits for the lock, or has given up waiting within the time `lately`.
+    pub(crate) fn is_awaited(&self, lately: Duration) -> bool {
+        let clock = self.clock.lock();
+        clock.waiting > 0 || clock.refused_at.is_some_and(|at| at.elapsed() < lately)
+    }
+
     fn is_held_by_node(&self) -> bool {
         self.holder.lock().upgrade().is_some_and(|holder| matches!(holder.lock().activity, Activity::Own))
     }

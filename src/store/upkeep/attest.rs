@@ -34,7 +34,7 @@ use rqlite_raft::Raft;
 use rqlite_raft::attestation::{Attestation, Digest, FORMAT_VERSION_MIN, Findings, IndexedDigest};
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::machine::Response;
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::{DatabaseCondition, Observed};
 
 /// How often the leader compares the nodes.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
@@ -155,7 +155,7 @@ impl Attester {
 
     /// Whether this node's data differs from that of most voters, and is being replaced.
     pub fn is_distrusted(&self) -> bool {
-        self.observed.lock().is_distrusted
+        self.observed.lock().database == DatabaseCondition::Distrusted
     }
 
     /// Compares the whole content of all nodes' databases, which also verifies all their page checksums. Must be called
@@ -297,7 +297,7 @@ impl Attester {
                 self.leadership.wait_for_leadership().await;
                 continue;
             }
-            if self.observed.lock().is_waiting {
+            if !self.observed.lock().database.is_current() {
                 continue;
             }
             let attestation = self.attestation();

@@ -7,13 +7,13 @@
 //!                            └─ no node is healthy ─► refuse writes, serve the intact pages, name the backup
 //! ```
 //!
-//! A healthy node sends its database in the same way as after an upgrade of SQLite
-//! ([`crate::membership::sqlite_upgrade`]). The [`scrubber`] finds corruption in pages that no query reads.
+//! A damaged leader [gives way](crate::leadership::give_way), and a healthy node [sends](super::sharing) its database.
+//! The [`scrubber`] finds corruption in pages that no query reads.
 
 mod scrubber;
 
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -22,6 +22,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::Store;
 use crate::leadership::role::Leadership;
+use crate::leadership::succession::Database;
 use crate::lifecycle::fatal::Fatal;
 use crate::membership::members::Members;
 use rqlite_base::world::{Event, World};
@@ -35,18 +36,17 @@ pub use scrubber::ScrubStatus;
 /// How often a corrupt node checks for a healthy node, and how often a waiting request checks for the next leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// How long another voter may take to take over leadership, and how long a request waits for that.
+/// How long a request waits for another voter to take over leadership.
 const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often a damaged leader asks for an upload while the log archive lacks writes.
 const ARCHIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Scrubs the database. Whenever it is corrupt, hands over leadership and asks for another node's database. Never
-/// returns.
+/// Scrubs the database. Whenever it is corrupt, asks for another node's database. Never returns.
 pub fn watch(store: Store) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let damage = store.damage();
-        tokio::join!(damage.scrub_always(), damage.give_way_always(), complete_archive(&store));
+        tokio::join!(damage.scrub_always(), damage.react_always(), complete_archive(&store));
     })
 }
 
@@ -112,6 +112,11 @@ impl Damage {
         self.members.others().any(|member| !is_unfit(&member.id))
     }
 
+    /// Returns how much more free disk space this node needs to receive another node's database.
+    pub fn lacking_bytes(&self) -> u64 {
+        self.raft.lacking_bytes.load(Ordering::Relaxed)
+    }
+
     /// Whether this node leaves its reads to the leader, because its own database is damaged.
     pub fn avoids_own_file(&self) -> bool {
         self.is_damaged() && self.follows()
@@ -135,22 +140,24 @@ impl Damage {
     }
 
     fn is_handing_over(&self) -> bool {
-        self.is_damaged() && self.leadership.is_leader() && self.members.fit_voter().is_some()
+        self.is_damaged()
+            && self.leadership.is_leader()
+            && self.members.successor_of_damaged().is_some_and(|it| it.database > Database::Waiting)
     }
 
-    async fn give_way_always(&self) {
+    async fn react_always(&self) {
         let mut known: Option<Evidence> = None;
         loop {
-            let giving_way = async {
+            let abandoning = async {
                 if known.is_some() {
-                    self.give_way().await;
+                    self.abandon_for_repair().await;
                 }
                 std::future::pending().await
             };
             known = tokio::select! {
                 biased;
                 other = self.report().other_than(known.as_ref()) => other,
-                never = giving_way => never,
+                never = abandoning => never,
             };
             if known.is_some() {
                 self.world.chaos.note(Event::DamageFound);
@@ -159,36 +166,19 @@ impl Damage {
         }
     }
 
-    /// Hands leadership to a healthy node, and then abandons the database in order to get that node's. Until there is a
-    /// healthy node, this node keeps serving as well as it can.
-    async fn give_way(&self) {
-        loop {
-            let is_sound = |id: &str| self.raft.network.reports.of(id).is_some_and(|report| report.is_fit());
-            let leads = self.leadership.is_leader();
-            if let Some(to) = self.successor().filter(|_| leads) {
-                tracing::info!("handing leadership to node {to}, which has undamaged data");
-                if let Err(error) = self.members.step_down(Some(&to), HAND_OVER_TIMEOUT).await {
-                    tracing::warn!("node {to} did not take over leadership: {error}");
-                    sleep(HAND_OVER_TIMEOUT).await;
-                }
-            } else if self.follows()
-                || leads && self.members.others().any(|other| !other.is_voter && is_sound(&other.id))
-            {
-                return self.raft.machine.call(|machine| machine.abandon_if_damaged()).await;
-            }
+    /// Abandons the database as soon as a healthy node can send its own: the leader, or a read replica if this node has
+    /// no successor. Until then, this node keeps serving as well as it can.
+    async fn abandon_for_repair(&self) {
+        let is_sound = |id: &str| self.raft.network.reports.of(id).is_some_and(|report| report.is_sound());
+        let has_only_replica = || {
+            self.leadership.is_leader()
+                && self.members.successor_of_damaged().is_none()
+                && self.members.others().any(|other| !other.is_voter && is_sound(&other.id))
+        };
+        while !self.follows() && !has_only_replica() {
             sleep(POLL_INTERVAL).await;
         }
-    }
-
-    /// Returns the voter that should lead instead of this node. If no voter is fully healthy, chooses one that is
-    /// intact but can't apply the log because the cluster is changing its SQLite. As the leader, such a voter can
-    /// recompute the log with its own database.
-    fn successor(&self) -> Option<String> {
-        let is_sound =
-            |id: &str| self.raft.network.reports.of(id).is_some_and(|report| report.is_waiting && !report.is_damaged);
-        let waiting =
-            || self.members.others().find(|other| other.is_voter && is_sound(&other.id)).map(|other| other.id);
-        self.members.fit_voter().map(|id| id.to_string()).or_else(waiting)
+        self.raft.machine.call(|machine| machine.abandon_if_damaged()).await;
     }
 
     /// Saves the page checksums for the next start. Doesn't wait for that, because a long statement may be running on

@@ -133,6 +133,11 @@ impl FreeSpace {
         self.measurement().map_or(0, |space| space.free.saturating_sub(FREE_MIN).max(1))
     }
 
+    /// Whether [`FreeSpace::allowance`] refuses every write.
+    pub(crate) fn refuses_writes(&self) -> bool {
+        self.is_full() || self.measurement().is_some_and(|space| space.free < FREE_MIN)
+    }
+
     /// Returns how much disk space an entry may use. `others` is the smallest number of writable bytes that any other
     /// voter has reported.
     ///

@@ -143,6 +143,11 @@ impl Node {
         fault.begin(&self.machine, &machines, &self.shared);
     }
 
+    /// Lets no node open a connection to another from now on.
+    pub fn refuse_connections(&self) {
+        self.shared.network.set_refuses_connections(true);
+    }
+
     /// Returns a client of this node with a connection of its own.
     pub fn another_client(&self) -> Client {
         Client::new(

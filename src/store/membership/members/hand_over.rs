@@ -7,7 +7,6 @@
 //! a voter answers ─► open work ends ─► writes wait ─► the voter has the whole log ─► transfer ─► another node leads
 //! ```
 
-use std::cmp::Reverse;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{Error, Members, pause_before, run_to_completion};
 use crate::leadership::gate::Restriction;
+use crate::leadership::succession::{Candidate, successor};
 use rqlite_base::world::Event;
 use rqlite_raft::state::Follower;
 use rqlite_raft::types::NodeId;
@@ -35,8 +35,7 @@ const DRAIN_MAX: Duration = Duration::from_secs(4);
 const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 impl Members {
-    /// Hands leadership to the node `to`, or to a voter that answers and has the whole log. Returns once another node
-    /// leads.
+    /// Hands leadership to the node `to`, or to the best [`successor`]. Returns once another node leads.
     pub async fn step_down(self: &Arc<Self>, to: Option<&str>, timeout: Duration) -> Result<(), Error> {
         let members = self.list();
         let member = match to {
@@ -90,10 +89,10 @@ impl Members {
 
     async fn transfer_when_ready(&self, to: Option<&NodeId>, term: u64, deadline: Instant) -> Result<(), Error> {
         let within = |limit: Duration| deadline.min(Instant::now() + limit);
-        self.successor(to, term, false, within(2 * self.options.timing.heartbeat_timeout)).await?;
+        self.wait_for_successor(to, term, false, within(2 * self.options.timing.heartbeat_timeout)).await?;
         let mut restriction = self.finish_open_work().await;
         restriction.close();
-        let successor = self.successor(to, term, true, within(self.leadership.failover_time())).await?;
+        let successor = self.wait_for_successor(to, term, true, within(self.leadership.failover_time())).await?;
         // The requests that were held at the gate will next wait for the new leader. Their timeout counts from
         // `last_led`, so restart it here.
         *self.leadership.last_led.lock() = Instant::now();
@@ -103,8 +102,8 @@ impl Members {
     /// Waits until `wanted`, or any voter if that is `None`, has answered a heartbeat that was sent after this call. If
     /// `needs_log`, the node must also have all entries. Returns that node.
     ///
-    /// A voter that can't apply the log, or whose database is corrupt, is chosen only if no healthy voter answers.
-    async fn successor(
+    /// A voter that is ready isn't chosen while one of a better class still answers.
+    async fn wait_for_successor(
         &self,
         wanted: Option<&NodeId>,
         term: u64,
@@ -114,19 +113,21 @@ impl Members {
         let asked = Instant::now();
         self.raft.send_heartbeats().await?;
         while self.raft.is_leader() && self.leadership.term() == term && !self.leadership.lease.is_given_up(term) {
-            let fit = self.fit_voter();
             let last = self.raft.log.last().map(|last| last.index).filter(|_| needs_log);
             let is_ready = |other: &Follower<'_>| {
-                let is_wanted = match wanted {
-                    Some(wanted) => other.id == wanted,
-                    None => other.is_voter && other.node.wants_vote && (fit.is_none() || self.is_fit(other)),
-                };
                 let answered = other.answered.and_then(|ago| Instant::now().checked_sub(ago));
-                is_wanted && answered >= Some(asked) && other.matched >= last
+                answered >= Some(asked) && other.matched >= last
             };
-            let disk =
-                |other: &Follower<'_>| Reverse(self.raft.network.reports.of(other.id.as_str()).map(|it| it.sync_time));
-            let ready = self.raft.state().followers().filter(is_ready).max_by_key(disk).map(|other| other.id.clone());
+            let ready = match wanted {
+                Some(wanted) => {
+                    self.raft.state().followers().any(|it| it.id == wanted && is_ready(&it)).then(|| wanted.clone())
+                }
+                None => {
+                    let best = self.candidates().iter().map(Candidate::class).max();
+                    let ready = self.candidates_where(is_ready);
+                    successor(&ready, None).filter(|it| Some(it.class()) >= best).map(|it| it.id.clone())
+                }
+            };
             match ready {
                 Some(ready) => return Ok(ready),
                 None if Instant::now() >= deadline => return Err(Error::Timeout),
@@ -138,25 +139,11 @@ impl Members {
 
     /// Gives up leadership at once, and asks `to` to take over. If that doesn't work, the others elect a leader after
     /// their timeouts.
-    pub(super) async fn transfer(&self, to: NodeId) -> Result<(), Error> {
+    pub(crate) async fn transfer(&self, to: NodeId) -> Result<(), Error> {
         let _suspended = self.leadership.lease.suspend();
         self.leadership.lease.end(self.raft.transfer_leadership(to).await?);
         self.world.chaos.note(Event::LeaseGivenUp);
         Ok(())
-    }
-
-    /// Returns a voter that could take over from this leader at once, and whose data is intact.
-    pub(crate) fn fit_voter(&self) -> Option<NodeId> {
-        let state = self.raft.state();
-        let others = state.followers().filter(|other| self.is_fit(other));
-        others.max_by_key(|other| other.matched).map(|other| other.id.clone())
-    }
-
-    /// Whether `other` is a voter that answers, has the current database, and knows of no damage in it.
-    pub(super) fn is_fit(&self, other: &Follower<'_>) -> bool {
-        let answers = other.answered.is_some_and(|ago| ago < self.options.timing.heartbeat_timeout);
-        let is_sound = self.raft.network.reports.of(other.id.as_str()).is_some_and(|report| report.is_fit());
-        other.is_voter && other.node.wants_vote && answers && is_sound
     }
 
     /// Starts an election at once if this node is the only voter, because it needs nobody else's vote.
