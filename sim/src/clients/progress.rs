@@ -102,8 +102,9 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
         faults.iter().all(|(_, fault)| matches!(fault, LastingFault::Down | LastingFault::Frozen | LastingFault::Mute));
     let timeout = if are_silent { timeout } else { SLOW_RECOVERY_TIMEOUT };
     let is_busy = Cell::new(random.chance(1, 2));
+    let is_paused = Cell::new(false);
     let busy = healthy.iter().cycle().take(BUSY_CLIENTS);
-    let busy = join_all(busy.map(|machine| keep_writing(client.sibling(), machine, &is_busy, shared)));
+    let busy = join_all(busy.map(|machine| keep_writing(client.sibling(), machine, &is_busy, &is_paused, shared)));
     let story = async {
         if is_busy.get() {
             // Writes become so costly that some wait for admission to the log when the faults begin.
@@ -113,7 +114,7 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
         }
         faulty.iter().zip(&faults).for_each(|(machine, (_, fault))| fault.begin(machine, machines, shared));
         sleep(RETRY_INTERVAL).await;
-        let served = serve_all_calls(&healthy, timeout, client, shared).await;
+        let served = serve_all_calls(&healthy, timeout, &is_paused, client, shared).await;
         is_busy.set(false);
         served
     };
@@ -127,11 +128,14 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
 async fn serve_all_calls(
     healthy: &[&Machine],
     timeout: Duration,
+    is_paused: &Cell<bool>,
     client: &mut Client,
     shared: &Shared,
 ) -> Result<(), String> {
     for machine in healthy.iter().chain(healthy) {
         for call in CALLS {
+            // Over slow links, a transaction can exceed `-write-lock-timeout`, which applies while other writes wait.
+            is_paused.set(matches!(call, Call::Transaction));
             if !succeeds_in_time(call, timeout, machine, client, shared).await {
                 return Err(failure(call, timeout, machine));
             }
@@ -140,11 +144,19 @@ async fn serve_all_calls(
     Ok(())
 }
 
-async fn keep_writing(mut client: Client, machine: &Machine, is_busy: &Cell<bool>, shared: &Shared) {
+async fn keep_writing(
+    mut client: Client,
+    machine: &Machine,
+    is_busy: &Cell<bool>,
+    is_paused: &Cell<bool>,
+    shared: &Shared,
+) {
     while is_busy.get() {
-        client.switch_to_machine(machine.name());
-        let statements = vec![append(shared.history().next_id())];
-        writes::execute(&mut client, statements, true, CALL_TIMEOUT, shared).await;
+        if !is_paused.get() {
+            client.switch_to_machine(machine.name());
+            let statements = vec![append(shared.history().next_id())];
+            writes::execute(&mut client, statements, true, CALL_TIMEOUT, shared).await;
+        }
         sleep(2 * RETRY_INTERVAL).await;
     }
 }
@@ -201,8 +213,9 @@ pub async fn wait_until_synced(client: &mut Client, machines: &[Machine], shared
     for machine in machines {
         loop {
             client.switch_to_machine(machine.name());
+            // A node that was asked to stop stays ready while its open transactions end.
             let reply = client.get("/readyz?sync&timeout=4s", CALL_TIMEOUT).await;
-            if reply.as_ref().is_ok_and(|answer| answer.status == 200) {
+            if reply.as_ref().is_ok_and(|answer| answer.status == 200) && !machine.is_stopping() {
                 break;
             }
             if Instant::now() > deadline {

@@ -339,6 +339,11 @@ impl Machine {
         }
     }
 
+    /// Whether the last process was asked to stop, and no other has begun since.
+    pub fn is_stopping(&self) -> bool {
+        self.state().stop.as_ref().is_some_and(|stop| *stop.borrow())
+    }
+
     /// Restarts the process with the current peer addresses if its peers moved before it could join them. Only an
     /// operator can tell it where they are now.
     pub fn correct_addresses(&self) {
