@@ -124,7 +124,8 @@ impl Connection {
             return Err(frame?.map_or(closed().into(), |_| Error::Protocol("an answer came without a request")));
         }
         self.posted += 1;
-        self.request(message).await
+        self.id += 1;
+        self.send(Kind::Message(message)).await
     }
 
     /// Begins a request that is followed by a stream. The message is only buffered, and is sent with the following
