@@ -214,6 +214,7 @@ fn joining(store: &Store, options: &Options, has_peers: bool) -> Joining {
     let run = store.members().identity().hello().run;
     let join = Join { id, raft_addr, http_addr, voter, fingerprint, is_empty: !has_peers, instance, run };
     Joining {
+        store: store.clone(),
         join,
         attempts: options.join_attempts,
         interval: options.join_interval,

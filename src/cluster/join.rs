@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::client::{Client, Error};
 use super::proto::Join;
 use rqlite_peer as peer;
+use rqlite_store::Store;
 
 /// Timeout of one attempt. It is long because a node that joins as a voter first has to receive all data.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(600);
@@ -49,8 +50,9 @@ fn replace(last: &Mutex<BTreeMap<String, String>>, topic: &str, message: &str) -
 }
 
 /// How this node joins.
-#[derive(Debug)]
 pub(crate) struct Joining {
+    pub(crate) store: Store,
+    /// The request, as of the start of this node.
     pub(crate) join: Join,
     pub(crate) attempts: u64,
     pub(crate) interval: Duration,
@@ -152,7 +154,10 @@ impl Joining {
     async fn ask_all(&self, client: &Client, addresses: &[String], absence: Absence) -> Result<RoundOutcome, Failed> {
         let mut round = RoundOutcome::Unreachable;
         for address in addresses {
-            match client.join(address, self.join.clone(), ATTEMPT_TIMEOUT).await {
+            // An attempt whose answer was lost may have made this node a member. If the node still called itself empty, the
+            // leader would conclude that it has lost its data, and remove it.
+            let is_empty = self.join.is_empty && self.store.members().has_peers().await != Ok(true);
+            match client.join(address, Join { is_empty, ..self.join.clone() }, ATTEMPT_TIMEOUT).await {
                 Ok(_) => {
                     tracing::info!("successfully joined cluster at {address}");
                     return Ok(RoundOutcome::Joined);

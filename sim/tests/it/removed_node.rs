@@ -71,3 +71,21 @@ fn a_node_joins_again_if_the_entry_that_added_it_is_lost() {
         removed.wait_for_values(&[1, 2, 3]).await;
     });
 }
+
+/// The first attempt adds the node, but its answer is lost. By the second attempt, the node has the cluster's data.
+#[test]
+fn a_repeated_join_removes_no_member() {
+    script::machines(["n1", "n2"], |mut nodes| async move {
+        form(&mut nodes[..1]).await;
+        nodes[1].afflict(LastingFault::SlowLinks(Duration::from_millis(300)), &nodes);
+        let [leader, joiner] = &mut nodes;
+        joiner.flags = &["-join=n1:4002", "-join-interval=10s"];
+        joiner.start().await;
+        while leader.status("store.nodes").await[1].is_null() {}
+        leader.insert(2).await;
+        leader.start().await;
+        sleep(Duration::from_secs(30)).await;
+        let counters = &script::get(&mut leader.client, "/debug/vars").await["store"];
+        assert_eq!([&counters["num_ignored_joins"], &counters["num_removed_before_joins"]], [1, 0]);
+    });
+}

@@ -117,6 +117,10 @@ impl Members {
         self.change(deadline, |membership| add(membership, &id, &node)).await?;
         drop(joining);
         if joined == Joined::Already {
+            // An earlier attempt may have added the node, with an entry that could still be lost.
+            while !self.is_committed() && self.raft.is_leader() {
+                pause_before(deadline).await?;
+            }
             // If the membership didn't change, nothing was written, so no quorum has confirmed that this node still
             // leads. A newer leader may have removed the joining node, which would then wait forever.
             let confirmed = self.leadership.while_leader_is_known(Duration::ZERO, self.raft.confirm_quorum());
