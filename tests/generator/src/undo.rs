@@ -126,9 +126,12 @@ fn without_merges(states: [&Lines; 4], is_complete: bool) -> Result<[Lines; 4], 
         // the table is no result of a merge.
         let is_new = |got: &Row| visible[3].count(&got.line()) > visible[2].count(&got.line());
         let is_result = |got: &Row| got.cells[1] == later.cells[1] && (got.line() == later.line() || is_new(got));
+        // If a later write has already brought the old row back, another row with its first value isn't that row.
+        let is_open =
+            |old: &Row| old.line() == later.line() || visible[2].count(&old.line()) < visible[0].count(&old.line());
         let candidates = new.iter().enumerate().filter(|(_, new)| new.may_be(&later) && is_gone(new));
         let merges = candidates.flat_map(|(position, new)| {
-            let triples = old.iter().filter(|old| old.may_be(new)).flat_map(|old| {
+            let triples = old.iter().filter(|old| old.may_be(new) && is_open(old)).flat_map(|old| {
                 results.iter().enumerate().filter(|(_, got)| is_result(got)).map(move |got| (old, got))
             });
             let found = triples

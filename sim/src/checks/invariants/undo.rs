@@ -119,4 +119,12 @@ mod tests {
         let check = |now| check(&Target::Write(1), [&before, &after, &now, &now], Some(&partial));
         assert!(check(rows(&["ops|7|2", "t|a"])).is_ok() && check(rows(&["ops|8|2", "t|a"])).is_err());
     }
+
+    #[test]
+    fn a_new_row_is_no_conflict_with_one_that_is_reverted_already() {
+        let rows = |rows: &[&str]| rows.iter().map(|row| (format!("row|t|{row}"), 1)).collect::<Lines>();
+        let now = rows(&["7|old@1", "7|another@2"]);
+        let states = [&rows(&["7|old@1"]), &rows(&["7|wrong@1"]), &now, &now];
+        assert_eq!(check(&Target::Write(1), states, Some(&json!({"complete": true}))), Ok(()));
+    }
 }
