@@ -20,6 +20,9 @@ use crate::random::Random;
 /// How long a fault lasts. With the default timeouts, a leader that gives way has done so by then.
 const LENGTH: Duration = Duration::from_secs(15);
 
+/// How long a leader takes to record the new address or data directory of one member.
+const UPDATE_TIME: Duration = Duration::from_secs(3);
+
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 const CALL_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -29,6 +32,9 @@ pub async fn check(client: &mut Client, machines: &[Machine], random: &mut Rando
         return;
     };
     if random.chance(1, 2) {
+        // After a move or a takeover, the leader updates the members' records one by one, and reconnects each time.
+        sleep(UPDATE_TIME * machines.len() as u32).await;
+        succeeds_in_time(Call::Write, PAUSE_MAX, leader, client, shared).await;
         shared.network.set_refuses_connections(true);
         keeps_serving(Call::Write, "no node can open a connection", leader, client, shared).await;
         shared.network.set_refuses_connections(false);
