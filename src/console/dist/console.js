@@ -98,7 +98,8 @@ flag. What the entry writes is lost. Nodes that don&#39;t skip the same entries 
 The message names the page. No client, no other node and no backup gets that page. The page was found by a query, a write or the <em>scrubber</em>,
 which reads all pages in the background: about once an hour for a database of 1 GB, and more often for smaller ones.</p>
 <p><strong>In a cluster, this heals by itself.</strong> The node hands over leadership, answers <code>/readyz</code> with 503, and forwards its requests. It then
-copies the database of a healthy node, which may also be a read replica.</p>
+copies the database of a healthy node, which may also be a read replica. The copy needs as much free space as the database takes. If that is missing,
+the node says how much, and waits for it.</p>
 <p>A read that hits the damaged page is answered by another node, unless it has the level <code>none</code>, is part of a transaction, or 64 KiB of its
 result were already sent. In these cases it fails with <code>database disk image is malformed</code>; send it again. A write that hits the page gets
 <code>leadership lost while committing log</code>: the other nodes have probably executed it.</p>
