@@ -35,7 +35,7 @@ slow. If most are lost for good, recover the cluster <small>(docs/guide/clusters
 Raft port, and the leader&#39;s <code>-raft-adv-addr</code>. If a majority of the voters can&#39;t call the leader, it
 gives way <small>(docs/guide/clusters.md#when-a-leader-gives-way)</small> by itself to a node that they can call. If only this node can&#39;t, <code>.stepdown</code> in a shell
 that is connected to the leader makes another node lead. If no node can call any other, check their certificates, and restart none of them: the leader
-still takes writes over its open connections.</p>
+still takes writes over its open connections, until these close after 30 seconds without a write.</p>
 <h3 id="help-a-node-was-removed" tabindex="-1">A node was removed</h3>
 <p>Somebody has removed it, or it was away for longer than <code>-raft-reap-node-timeout</code>. It answers only reads at level <code>none</code>, with old data. Stop it, or start
 it with <code>-join</code> to add it again.</p>
