@@ -177,7 +177,11 @@ fn a_cluster_without_a_sound_node_is_mended_by_a_load() {
     for node in &cluster.nodes {
         node.wait_until(|node| get(node, "/readyz?sync").status == 200 && balance(node, "none") == BALANCE);
     }
-    assert!(shell(&cluster.nodes[0], ".attest").status.success());
+    // The leader's last report of a follower may still be from before that follower's repair.
+    let compared = cluster.nodes[0].post("/attest", "");
+    assert!(compared.status == 200 && compared.json()["damage"].is_null(), "{}", compared.text());
+    let output = shell(&cluster.nodes[0], ".attest");
+    assert!(output.status.success(), "{output:?}");
 }
 
 #[test]

@@ -35,6 +35,7 @@ use rqlite_raft::attestation::{Attestation, Digest, FORMAT_VERSION_MIN, Findings
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::machine::Response;
 use rqlite_raft::observed::{DatabaseCondition, Observed};
+use rqlite_raft::reports::Report;
 
 /// How often the leader compares the nodes.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
@@ -162,6 +163,7 @@ impl Attester {
     /// on the leader. After `limit`, returns what is known by then.
     pub async fn attest(&self, limit: Duration) -> Result<Attested, Failed> {
         let began = Instant::now();
+        let before = self.raft.log.last().map_or(0, |last| last.index);
         let mut damage = None;
         let attested = async {
             let (last, _) = self.inspect(1, usize::MAX).await?;
@@ -184,7 +186,7 @@ impl Attester {
         let damaged = async {
             while damage.is_none() {
                 sleep(DAMAGE_POLL_INTERVAL).await;
-                damage = self.damage_anywhere();
+                damage = self.damage_anywhere(before);
             }
             Ok(())
         };
@@ -196,15 +198,19 @@ impl Attester {
             }
         };
         let ended = timeout(limit, ended).await.unwrap_or(Ok(()));
-        match damage.or_else(|| self.damage_anywhere()) {
+        match damage.or_else(|| self.damage_anywhere(before)) {
             None => ended.map(|()| Attested { damage: None }),
             damage => Ok(Attested { damage }),
         }
     }
 
     /// Describes the damage that this node or another one has found in its own pages, if there is any.
-    fn damage_anywhere(&self) -> Option<String> {
-        let is_damaged = |id: &String| self.raft.network.reports.of(id).is_some_and(|report| report.is_damaged);
+    ///
+    /// A report counts only if its node had applied an entry after the index `before`. An older report may describe a
+    /// database that has been repaired since.
+    fn damage_anywhere(&self, before: u64) -> Option<String> {
+        let counts = |report: Report| report.is_damaged && report.applied.is_none_or(|applied| applied > before);
+        let is_damaged = |id: &String| self.raft.network.reports.of(id).is_some_and(counts);
         let other = || self.members.others().map(|member| member.id).find(is_damaged);
         let of_other = |id| format!("a page of node {id} fails its checksum; the log of that node says more");
         self.damage.finding().or_else(|| other().map(of_other))
