@@ -183,7 +183,7 @@ fn changed_pages(earlier: &Path, later: &Path) -> anyhow::Result<usize> {
 }
 
 /// Returns the index of the write.
-fn write(node: &Node, sql: &str) -> anyhow::Result<u64> {
+pub(super) fn write(node: &Node, sql: &str) -> anyhow::Result<u64> {
     let answer: Value = serde_json::from_str(&node.post("/db/execute?raft_index", &json!([sql]).to_string())?)?;
     answer["raft_index"]
         .as_u64()
@@ -215,7 +215,7 @@ fn wait_until_quiet(processor_time: impl Fn() -> Duration) {
 }
 
 /// Returns all files below `directory`, sorted.
-fn files(directory: &Path) -> Vec<PathBuf> {
+pub(super) fn files(directory: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     let mut files: Vec<PathBuf> =
         entries.flat_map(|path| if path.is_dir() { files(&path) } else { vec![path] }).collect();
@@ -236,7 +236,7 @@ fn processor_time(process: &str, field: usize) -> Duration {
 }
 
 /// Runs a program, and returns its processor time.
-fn run_program(command: &mut Command) -> anyhow::Result<Duration> {
+pub(super) fn run_program(command: &mut Command) -> anyhow::Result<Duration> {
     let of_children = || processor_time("self", 16);
     let before = of_children();
     let output = command.output()?;

@@ -21,6 +21,7 @@ mod distance;
 mod large;
 mod node;
 mod postgres;
+mod recovery;
 mod server;
 mod speed;
 mod table;
@@ -55,6 +56,7 @@ const BENCHES: &[Bench] = &[
     ),
     (LARGE, "everything that happens to a large database, beside steady writes; only if it is named", large::run),
     ("past", "time-travel queries and undo in a large database", time_travel::run),
+    (RECOVERY, "what the backup and the recovery of a large database cost; only if it is named", recovery::run),
     ("speed", "requests per second compared with a server that has the same libraries, but no Raft", speed::run),
     ("tables", "processor time of an import and an export of a million rows, compared with sqlite3", tables::run),
 ];
@@ -65,6 +67,9 @@ const COUNTS: &str = "counts";
 
 /// This benchmark takes half an hour and 40 GB, so it only runs if it is named.
 const LARGE: &str = "large";
+
+/// This benchmark takes minutes and several times the size of its database, so it only runs if it is named.
+const RECOVERY: &str = "recovery";
 
 /// Options of the command line.
 pub struct Options {
@@ -135,7 +140,7 @@ fn run(arguments: &[String], directory: PathBuf) -> anyhow::Result<()> {
     );
     ensure!(!options.should_record || names == [COUNTS], "--record belongs to the bench counts");
     for (name, what, bench) in BENCHES {
-        if names.contains(name) || names.is_empty() && ![COUNTS, LARGE].contains(name) {
+        if names.contains(name) || names.is_empty() && ![COUNTS, LARGE, RECOVERY].contains(name) {
             println!("{name}: {what}");
             bench(&options).with_context(|| format!("bench {name}"))?;
         }

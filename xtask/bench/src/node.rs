@@ -13,18 +13,26 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// A running node. It is killed when it is dropped.
 pub struct Node {
     pub process: harness::node::Node,
-    /// Resident memory in bytes, when the node had just become ready.
+    /// Resident memory in bytes, when the node had just become ready. It is 0 after [`Node::spawn`].
     idle: u64,
 }
 
 impl Node {
     /// Starts a node in `directory`, and waits until it is ready. Data that is already there is kept.
     pub fn start(directory: &Path, flags: &[&str]) -> anyhow::Result<Self> {
+        let mut node = Self::spawn(directory, flags)?;
+        node.process.wait_until_ready();
+        node.idle = node.process.memory("VmRSS:");
+        Ok(node)
+    }
+
+    /// Like [`Node::start`], but doesn't wait.
+    pub fn spawn(directory: &Path, flags: &[&str]) -> anyhow::Result<Self> {
         fs::create_dir_all(directory)?;
         let mut process = harness::node::Node::new(directory, flags);
         process.use_default_timeouts();
-        process.start();
-        Ok(Self { idle: process.memory("VmRSS:"), process })
+        process.spawn();
+        Ok(Self { idle: 0, process })
     }
 
     /// Writes the body of a successful response to `out`, and returns its length.
