@@ -208,3 +208,19 @@ fn a_leader_hands_over_for_the_backup_once_it_has_a_quorum() {
         nodes[0].wait_for_rows(&rows).await;
     });
 }
+
+/// The successor has the entry long before a majority of the five voters does.
+#[test]
+fn a_leader_that_stops_first_commits_its_last_write() {
+    script::machines(["n1", "n2", "n3", "n4", "n5"], async |mut nodes| {
+        script::form(&mut nodes).await;
+        nodes[2..].iter().for_each(|node| node.disk.set_sync_time(Duration::from_millis(900)));
+        let mut client = nodes[1].another_client();
+        let writing = script::expect_success(&mut client, "/db/execute", r#"["INSERT INTO t VALUES (2)"]"#);
+        let stopping = async {
+            tokio::time::sleep(Duration::from_millis(200)).await;
+            nodes[0].stop().await;
+        };
+        tokio::join!(writing, stopping);
+    });
+}

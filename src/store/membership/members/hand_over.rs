@@ -128,10 +128,13 @@ impl Members {
                     successor(&ready, None).filter(|it| Some(it.class()) >= best).map(|it| it.id.clone())
                 }
             };
+            // With more than three voters, the successor can have an entry that isn't committed yet. Its client might
+            // get no answer if this node stopped leading now.
+            let is_committed = self.raft.state().cluster_committed().map(|id| id.index) >= last;
             match ready {
-                Some(ready) => return Ok(ready),
-                None if Instant::now() >= deadline => return Err(Error::Timeout),
-                None => sleep(SUCCESSOR_POLL_INTERVAL).await,
+                Some(ready) if is_committed => return Ok(ready),
+                ready if Instant::now() >= deadline => return ready.ok_or(Error::Timeout),
+                _ => sleep(SUCCESSOR_POLL_INTERVAL).await,
             }
         }
         Err(Error::NotLeader)
