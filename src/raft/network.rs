@@ -341,6 +341,23 @@ impl Link {
         }
     }
 
+    /// Waits for the next request, and meanwhile keeps the target from closing the connection as idle. Writes then go on
+    /// while no new connections can be opened.
+    async fn next_request<S: Stream + Unpin>(&mut self, requests: &mut S) -> Option<S::Item> {
+        loop {
+            if let Ok(next) = tokio::time::timeout(peer::server::IDLE_TIMEOUT / 2, requests.next()).await {
+                return next;
+            }
+            let nothing = Request::Read(proto::ReadLog::default()).into_bytes();
+            let timeout = self.network.heartbeat_timeout;
+            if let Some(mut open) = self.open.take()
+                && open.connection.call(nothing, timeout, timeout).await.is_ok()
+            {
+                self.open = Some(open);
+            }
+        }
+    }
+
     fn append_message(&self, request: AppendEntriesRequest<TypeConfig>) -> proto::AppendEntries {
         let findings = Some(self.network.attestation.findings_to_send());
         proto::AppendEntries { findings, trouble: self.network.reports.leaders_trouble(), ..request.into() }
@@ -409,10 +426,10 @@ impl RaftNetworkV2<TypeConfig> for Link {
             let option = option.clone();
             async move {
                 let (link, mut requests, acknowledged) = state?;
-                let mut request = requests.next().await?;
+                let mut request = link.next_request(&mut requests).await?;
                 while request.entries.is_empty() && acknowledged == Some(request.prev_log_id) {
                     link.announce(request).await;
-                    request = requests.next().await?;
+                    request = link.next_request(&mut requests).await?;
                 }
                 let answer = link.append_entries(request, option).await;
                 let next = if let Ok(Ok(last)) = answer { Some((link, requests, Some(last))) } else { None };

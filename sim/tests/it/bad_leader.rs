@@ -147,7 +147,8 @@ fn a_leader_that_is_stuck_for_no_known_reason_gives_way() {
 #[test]
 fn a_leader_stays_if_no_node_can_open_connections() {
     script::three_nodes("0..1", Conditions::default(), async |[mut leader, ..]| {
-        sleep(Duration::from_secs(6)).await;
+        // Longer than an idle connection lasts by itself.
+        sleep(Duration::from_secs(40)).await;
         leader.refuse_connections();
         for _ in 0..30 {
             expect_success(&mut leader.client, "/db/execute", WRITE).await;
