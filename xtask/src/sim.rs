@@ -65,12 +65,14 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
 
     // Run a copy of the binary, so that a rebuild during the sweep doesn't change the code that the remaining seeds
     // run.
+    remove_abandoned_copies(&directory(&binary)?)?;
     let running = directory(&binary)?.join(format!("running-{}", std::process::id()));
     std::fs::copy(&binary, &running)?;
     // Later changes of the checkout don't affect the copy.
     let commit = tree.map(|before| anyhow::Ok(before.tested_commit(&Tree::now()?))).transpose()?;
     if options.variation == Variation::Seeds {
-        println!("the first seed is {}", options.seeds.start);
+        let end = if options.time.is_some() { String::new() } else { options.seeds.end.to_string() };
+        println!("the seeds are {}..{end}; the seconds in their lines are simulated", options.seeds.start);
     }
     let mut sweep = sweep(&options, &binary, &running)?;
     match commit {
@@ -104,6 +106,17 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     println!("to repeat this sweep: cargo xtask sim --seeds {:?}", sweep.seeds);
     println!("{coverage}");
     Ok(sweep.failed.is_empty() && !matches!(coverage, Coverage::Missed(_)))
+}
+
+/// Removes the copies of the binary that interrupted sweeps have left.
+fn remove_abandoned_copies(directory: &Path) -> std::io::Result<()> {
+    for entry in std::fs::read_dir(directory)?.flatten() {
+        let process = entry.file_name().to_str().and_then(|name| name.strip_prefix("running-")?.parse::<u32>().ok());
+        if process.is_some_and(|process| !Path::new(&format!("/proc/{process}")).exists()) {
+            std::fs::remove_file(entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 /// Prints how often each promise was checked. Returns true if every promise was checked and no run failed.
@@ -144,6 +157,8 @@ fn sweep(options: &Options, binary: &Path, running: &Path) -> anyhow::Result<Swe
                     println!("{why:#}");
                     let arguments: String = extra.iter().map(|argument| format!(" {argument}")).collect();
                     let replay = format!("{} --seed {seed}{arguments} --trace FILE", binary.display());
+                    // A sweep that is interrupted prints no summary.
+                    println!("replay: {replay}");
                     let verdict = why.to_string().lines().next().unwrap_or_default().to_string();
                     sweep.failed.push(Failure { verdict, replay, seed, extra });
                 }

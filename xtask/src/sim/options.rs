@@ -117,7 +117,8 @@ impl Options {
             "--every-operation" => self.variation = Variation::Operations(value()?.parse()?),
             "--seeds" => {
                 let (start, end) = value()?.split_once("..").context("it takes A..B")?;
-                self.seeds = start.parse()?..if end.is_empty() { u64::MAX } else { end.parse()? };
+                let seed = |digits: &str| digits.parse().context("it takes A..B");
+                self.seeds = seed(start)?..if end.is_empty() { u64::MAX } else { seed(end)? };
                 ensure!(!self.seeds.is_empty(), "there is no seed in {:?}, which doesn't include its end", self.seeds);
             }
             "--minutes" => {
