@@ -4,10 +4,15 @@
 //! A row is the same in both states if its leaf page belongs to the same table in both, and if that leaf and the row's
 //! overflow pages are unchanged. The overflow pages need a check of their own: SQLite overwrites a long value in place,
 //! and doesn't touch the leaf if the beginning of the value stays the same.
+//!
+//! Only the [`paths`] from the root to the changed pages are read, so the cost follows the size of the change.
+
+mod paths;
 
 use std::io;
 use std::ops::RangeInclusive;
 
+use self::paths::Paths;
 use crate::binding::value::Value;
 use crate::files::main_file::{self, MainFile};
 use crate::files::page_set::PageSet;
@@ -44,6 +49,8 @@ pub(super) struct Pages<'a> {
     usable: usize,
     count: u32,
     is_utf8: bool,
+    /// The root pages of all tables and indexes.
+    roots: Vec<u32>,
 }
 
 /// Which pages differ between two states.
@@ -54,12 +61,19 @@ pub(super) struct ChangedPages {
 }
 
 impl<'a> Pages<'a> {
-    pub(super) fn of(file: MainFile<'a>) -> Result<Self, Unknown> {
+    pub(super) fn of(file: MainFile<'a>, roots: Vec<u32>) -> Result<Self, Unknown> {
         let mut header = [0; 100];
         file.read_at(&mut header, 0)?;
         let size = main_file::page_size(&header);
         let count = (file.size()? / size as u64) as u32;
-        Ok(Self { file, size, usable: size - usize::from(header[RESERVED]), count, is_utf8: header[ENCODING] == 1 })
+        Ok(Self {
+            file,
+            size,
+            usable: size - usize::from(header[RESERVED]),
+            count,
+            is_utf8: header[ENCODING] == 1,
+            roots,
+        })
     }
 
     fn read(&self, page: u32) -> Result<Vec<u8>, Unknown> {
@@ -73,15 +87,21 @@ impl<'a> Pages<'a> {
     }
 
     /// Calls `each` for every page of a b-tree. It passes the page's number, whether it is a leaf, and for a table the
-    /// range of rowids that the page can hold. Only the interior pages are read, and one leaf to find the height.
+    /// range of rowids that the page can hold. The pages below one are skipped if `each` returns false for it.
+    /// Only the interior pages are read, and one leaf to find the height.
     fn walk(&self, root: u32, each: &mut Visit<'_>) -> Result<(), Unknown> {
+        self.descend(root, self.height(root)?, i64::MIN..=i64::MAX, each)
+    }
+
+    /// Returns the number of levels above the leaves.
+    fn height(&self, root: u32) -> Result<usize, Unknown> {
         let mut node = self.node(root)?;
         let mut height = 0;
         while !node.kind.is_leaf && height < DEPTH_MAX {
             node = self.node(node.child(0)?)?;
             height += 1;
         }
-        self.descend(root, height, i64::MIN..=i64::MAX, each)
+        Ok(height)
     }
 
     fn descend(
@@ -91,8 +111,7 @@ impl<'a> Pages<'a> {
         rowids: RangeInclusive<i64>,
         each: &mut Visit<'_>,
     ) -> Result<(), Unknown> {
-        each(page, height == 0, &rowids)?;
-        if height == 0 {
+        if !each(page, height == 0, &rowids)? || height == 0 {
             return Ok(());
         }
         let node = Some(self.node(page)?).filter(|node| !node.kind.is_leaf).ok_or(Unknown)?;
@@ -123,9 +142,16 @@ impl<'a> Pages<'a> {
     }
 
     /// Returns the first `count` values of an entry in a table WITHOUT ROWID, if they are in its page.
+    fn key(&self, node: &Node, cell: usize, count: usize) -> Result<Vec<Value>, Unknown> {
+        Some(self.values(node, cell, count)?)
+            .filter(|values| values.len() == count && !values.contains(&Value::Null))
+            .ok_or(Unknown)
+    }
+
+    /// Returns up to `count` values of an entry in an index, as far as they are in its page.
     ///
     /// Source: <https://sqlite.org/fileformat2.html#record_format>.
-    fn key(&self, node: &Node, cell: usize, count: usize) -> Result<Vec<Value>, Unknown> {
+    fn values(&self, node: &Node, cell: usize, count: usize) -> Result<Vec<Value>, Unknown> {
         let cell = node.cell(cell)?;
         let bytes = &node.bytes
             [cell.range.start + if node.kind.is_leaf { 0 } else { 4 }..cell.overflow.unwrap_or(cell.range.end)];
@@ -134,7 +160,7 @@ impl<'a> Pages<'a> {
         let mut content = record.get(header as usize..).ok_or(Unknown)?;
         let mut value = || {
             let kind;
-            (kind, at) = varint(record, at)?;
+            (kind, at) = varint(&record[..header as usize], at)?;
             let length = [0, 1, 2, 3, 4, 6, 8, 8, 0, 0]
                 .get(kind as usize)
                 .copied()
@@ -143,6 +169,7 @@ impl<'a> Pages<'a> {
             let number =
                 || bytes[1..].iter().fold(i64::from(bytes[0] as i8), |number, byte| number << 8 | i64::from(*byte));
             Ok(match kind {
+                0 => Value::Null,
                 1..=6 => Value::Integer(number()),
                 7 => Value::Real(f64::from_bits(number() as u64)),
                 8 | 9 => Value::Integer(kind as i64 - 8),
@@ -151,7 +178,7 @@ impl<'a> Pages<'a> {
                 _ => return Err(Unknown),
             })
         };
-        (0..count).map(|_| value()).collect()
+        Ok((0..count).map_while(|_| value().ok()).collect())
     }
 
     /// Calls `each` for the pages of the free list.
@@ -171,7 +198,7 @@ impl<'a> Pages<'a> {
     }
 }
 
-type Visit<'a> = dyn FnMut(u32, bool, &RangeInclusive<i64>) -> Result<(), Unknown> + 'a;
+type Visit<'a> = dyn FnMut(u32, bool, &RangeInclusive<i64>) -> Result<bool, Unknown> + 'a;
 
 impl ChangedPages {
     /// Finds the pages that differ between two files. If both files are layers over the same image or over the recent
@@ -208,13 +235,14 @@ impl ChangedPages {
         Ok(found)
     }
 
-    /// Removes the suspects that are overflow pages of a changed page in one of the b-trees with these `roots`. The
-    /// rows of a changed page are compared anyway.
-    pub(super) fn explain(&mut self, state: &Pages<'_>, roots: &[u32]) -> Result<(), Unknown> {
-        for root in roots {
+    /// Removes the suspects that are overflow pages of a changed page in one of the b-trees. The rows of a changed page
+    /// are compared anyway.
+    pub(super) fn explain(&mut self, state: &Pages<'_>) -> Result<(), Unknown> {
+        for root in &state.roots {
             if self.suspects.is_empty() {
                 break;
             }
+            let paths = Paths::to(&self.changed, state, *root);
             state.walk(*root, &mut |page, _, _| {
                 if self.changed.contains(page) {
                     state.any_overflow(page, |overflow| {
@@ -222,10 +250,15 @@ impl ChangedPages {
                         false
                     })?;
                 }
-                Ok(())
+                Ok(paths.may_pass(page))
             })?;
         }
         Ok(())
+    }
+
+    /// Returns the paths to the changed rows of a b-tree. Nothing says to which leaf an overflow page belongs.
+    fn paths(&self, state: &Pages<'_>, root: u32) -> Paths {
+        if self.suspects.is_empty() { Paths::to(&self.changed, state, root) } else { Paths::UNKNOWN }
     }
 
     fn has_changed(&self, state: &Pages<'_>, page: u32) -> Result<bool, Unknown> {
@@ -235,7 +268,12 @@ impl ChangedPages {
 
     /// Whether the b-tree with this root is the same in both states.
     pub(super) fn is_unchanged(&self, state: &Pages<'_>, root: u32) -> bool {
-        state.walk(root, &mut |page, _, _| if self.has_changed(state, page)? { Err(Unknown) } else { Ok(()) }).is_ok()
+        let paths = self.paths(state, root);
+        state
+            .walk(root, &mut |page, _, _| {
+                if self.has_changed(state, page)? { Err(Unknown) } else { Ok(paths.may_pass(page)) }
+            })
+            .is_ok()
     }
 
     /// Calls `each` for the places of those rows of a table in `state` that may differ in `other`. It passes the first
@@ -250,16 +288,22 @@ impl ChangedPages {
     ) -> Result<(), Unknown> {
         let mut shared = PageSet::default();
         let has_rowids = state.node(root)?.kind.is_table;
-        other.0.walk(other.1, &mut |page, _, _| Ok(_ = shared.insert(page)))?;
+        let (own_paths, other_paths) = Paths::both(self.paths(state, root), self.paths(other.0, other.1));
+        other.0.walk(other.1, &mut |page, _, _| {
+            shared.insert(page);
+            Ok(other_paths.may_pass(page))
+        })?;
         state.walk(root, &mut |page, is_leaf, rowids| {
-            if has_rowids && !is_leaf || shared.contains(page) && !self.has_changed(state, page)? {
-                return Ok(());
+            if shared.contains(page) && !self.has_changed(state, page)? {
+                return Ok(own_paths.may_pass(page));
             }
-            if has_rowids {
-                return each(&[rowids.start(), rowids.end()].map(|rowid| Value::Integer(*rowid)));
+            if !has_rowids {
+                let node = state.node(page)?;
+                (0..node.cells).try_for_each(|cell| each(&state.key(&node, cell, width)?))?;
+            } else if is_leaf {
+                each(&[rowids.start(), rowids.end()].map(|rowid| Value::Integer(*rowid)))?;
             }
-            let node = state.node(page)?;
-            (0..node.cells).try_for_each(|cell| each(&state.key(&node, cell, width)?))
+            Ok(true)
         })
     }
 }

@@ -374,7 +374,9 @@ impl States {
     }
 
     fn pages(&self, state: State) -> Result<Pages<'_>, Unknown> {
-        Pages::of(MainFile::attached(&self.connection, state))
+        let roots =
+            self.rows(&format!("SELECT rootpage FROM {state}.sqlite_schema WHERE rootpage > 0"), |row| row.get(0));
+        Pages::of(MainFile::attached(&self.connection, state), roots.map_err(|_| Unknown)?)
     }
 
     fn changed(&self, one: State, other: State) -> Option<Arc<ChangedPages>> {
@@ -389,11 +391,7 @@ impl States {
             let files = file(one).zip(file(other))?;
             let pages = [self.pages(one).ok()?, self.pages(other).ok()?];
             let mut changed = ChangedPages::find([&files.0, &files.1], [&pages[0], &pages[1]]).ok()?;
-            for (state, pages) in [one, other].into_iter().zip(&pages) {
-                let roots = self
-                    .rows(&format!("SELECT rootpage FROM {state}.sqlite_schema WHERE rootpage > 0"), |row| row.get(0));
-                changed.explain(pages, &roots.ok()?).ok()?;
-            }
+            pages.iter().try_for_each(|state| changed.explain(state)).ok()?;
             Some(Arc::new(changed))
         };
         self.changed.borrow_mut().entry([one.min(other), one.max(other)]).or_insert_with(find).clone()
