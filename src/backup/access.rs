@@ -7,3 +7,4 @@ pub(crate) mod pending_object;
 pub(crate) mod store_checks;
 pub mod store_errors;
 pub(crate) mod unpack;
+pub(crate) mod window;

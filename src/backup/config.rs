@@ -21,6 +21,9 @@ use rqlite_objects::{Location, azure, gcs, s3, with_scheme};
 /// Default of `timeout`: a restore that makes no progress for this long has failed.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The `interval` that switches the periodic full backups off.
+const NEVER: &str = "never";
+
 /// Default of `verify`: how often a backup is read back and checked.
 const VERIFY_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
@@ -85,11 +88,13 @@ pub enum Error {
 pub struct Backup {
     pub location: Location,
     pub interval: Duration,
-    /// Whether the file has `history` and no `interval`. Then the age of the newest backup decides when the next one is
-    /// due, so that restarts neither add backups nor postpone them. Not in rqlite.
-    pub(crate) is_daily: bool,
+    /// Whether the file has `history`, and no `interval` of a day or less. Then the age of the newest backup decides when
+    /// the next one is due, so that restarts neither add backups nor postpone them. Not in rqlite.
+    pub(crate) is_rare: bool,
+    /// Whether the `interval` is `never`, so that a full backup is made only if a client asks for one. Not in rqlite.
+    pub(crate) is_on_demand: bool,
     pub(crate) compress: bool,
-    pub(crate) vacuum: bool,
+    pub vacuum: bool,
     /// Whether each backup becomes a new object, with the time in its name.
     pub(crate) timestamp: bool,
     /// Which of the timestamped backups are kept. Not in rqlite.
@@ -118,6 +123,7 @@ impl Backup {
             at: Target::Latest,
             timestamp: self.timestamp,
             has_archive: self.history.is_some(),
+            has_full_backups: !self.is_on_demand,
         }
     }
 }
@@ -152,6 +158,7 @@ pub struct Restore {
     /// Whether the same file asks for backups with a time in their names, and for a log archive.
     pub timestamp: bool,
     pub has_archive: bool,
+    pub has_full_backups: bool,
 }
 
 /// The content of a configuration file. The files for backups and for restores accept the same fields, because people
@@ -258,7 +265,11 @@ fn parse_backup(text: &str) -> Result<Backup, Cause> {
         return Err("encrypt_to and decrypt_with must be given together: backups are read back to check them".into());
     }
     let location = encrypted(location(&file.kind, file.sub)?, file.encrypt_to, file.decrypt_with)?;
-    let is_daily = file.interval.is_null() && !file.history.is_null();
+    let is_on_demand = file.interval == NEVER;
+    if is_on_demand && file.history.is_null() {
+        return Err("invalid interval: \"never\" needs history, or nothing would be backed up".into());
+    }
+    let is_daily = (file.interval.is_null() || is_on_demand) && !file.history.is_null();
     let interval = if is_daily { Some(DAY) } else { duration(&file.interval)? };
     let why = if file.interval.is_null() { "set interval, history, or both" } else { "it must be greater than 0" };
     // The error message begins like rqlite's.
@@ -266,7 +277,8 @@ fn parse_backup(text: &str) -> Result<Backup, Cause> {
     Ok(Backup {
         location,
         interval,
-        is_daily,
+        is_rare: is_daily || interval > DAY && !file.history.is_null(),
+        is_on_demand,
         compress: !file.no_compress,
         vacuum: file.vacuum,
         timestamp: file.timestamp,
@@ -298,6 +310,7 @@ fn parse_restore(text: &str) -> Result<Restore, Cause> {
         at,
         timestamp: file.timestamp,
         has_archive: !file.history.is_null(),
+        has_full_backups: file.interval != NEVER,
     })
 }
 

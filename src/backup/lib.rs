@@ -34,6 +34,7 @@ use tokio::sync::watch;
 use rqlite_base::world::World;
 use rqlite_objects::{self as objects, Http};
 
+pub use archive::pages::Inheritance;
 pub use lineage::candidates::Candidate;
 pub use recovery::restore_error::{Cause, RestoreError};
 

@@ -30,6 +30,7 @@ use crate::access::store_errors;
 use crate::access::unpack::{self, unpack_expecting};
 use crate::archive::checks::restorable::Restorable;
 use crate::archive::names::{self, Names};
+use crate::archive::pages::Downloaded;
 use crate::archive::restoring::restore::{Access, OnProgress, RecoveryPoint, Replaying, Restored};
 use crate::archive::timelines;
 use crate::archive::view::tail::TimelineEnd;
@@ -48,8 +49,14 @@ use rqlite_base::world::disk::remove_all;
 use rqlite_base::world::{UnixTime, World};
 use rqlite_db::past::DatabaseFile;
 use rqlite_objects::{self as objects, Bucket, Http, Location};
+use rqlite_store::archive::BaseBackup;
+use rqlite_store::load::{DOWNLOAD, Provenance};
 use rqlite_store::points::{DatedEntry, TimelineEntry};
+use rqlite_store::replay::fingerprint_warning;
 pub use target::{RecoverySource, Target};
+
+/// From this size of a full backup on, its download takes long enough to matter.
+const LARGE_BACKUP_BYTES: u64 = 8 << 20;
 
 /// A database that was recovered.
 #[derive(Clone, Debug)]
@@ -64,12 +71,15 @@ pub struct Recovered {
     pub until: Option<UnixTime>,
     /// The origin to record for a cluster that starts with this database.
     pub(crate) origin: Origin,
+    pub provenance: Provenance,
+    /// See [`Restored::downloaded`].
+    pub(crate) downloaded: Option<Arc<Downloaded>>,
     /// Warnings for the operator: why the object store may have a newer state after all, and damage that the recovery
     /// has worked around.
     pub warnings: Vec<String>,
 }
 
-/// Recovers the state that `settings` ask for. Works in `directory`, which is empty or doesn't exist yet. Reports
+/// Recovers the state that `settings` ask for. Works in `directory`, which has at most an earlier download. Reports
 /// progress to `on_progress`, and adds the number of bytes that came from the object store to `received`.
 pub fn recover<'a>(
     world: &'a World,
@@ -124,9 +134,12 @@ fn recover_with<'a>(
         };
         let newest = Newest::find(&*bucket, settings).await?;
         let Newest { backup, tail, .. } = &newest;
-        // If both sources have the same state, access on demand prefers the archive, because a full backup would have
-        // to be downloaded completely.
-        let prefers_archive = newest.are_equal && matches!(access, Access::OnDemand { .. });
+        // If both sources have the same state, the archive is better wherever the download matters: its pages can be
+        // fetched on demand, or side by side and across restarts. But only the same SQLite replays the log exactly.
+        let is_large = backup.as_ref().is_some_and(|backup| backup.size >= LARGE_BACKUP_BYTES);
+        let prefers_archive = newest.are_equal
+            && (matches!(access, Access::OnDemand { .. })
+                || is_large && has_our_sqlite(world, &*bucket, tail.as_ref()).await);
         let source = if prefers_archive { RecoverySource::Archive } else { newest.source };
         let recovered = match (only.unwrap_or(source), tail) {
             (RecoverySource::Archive, None) => {
@@ -136,7 +149,17 @@ fn recover_with<'a>(
                 );
                 return Err(RestoreError::NotFound(why));
             }
-            (RecoverySource::Archive, Some(tail)) => from_timeline(&mut recovery, tail).await?,
+            (RecoverySource::Archive, Some(tail)) => match from_timeline(&mut recovery, tail).await {
+                Err(RestoreError::Read(why)) if prefers_archive && only.is_none() && why.affects_one_object() => {
+                    (recovery.on_progress)(&format!("{why}; the full backup has the same state"));
+                    remove_all(&*world.disk, directory)?;
+                    let context = format!("{why}; and from the full backup");
+                    from_backup(&mut recovery, settings, backup.as_ref())
+                        .await
+                        .map_err(|error| RestoreError::context(context, error))?
+                }
+                recovered => recovered?,
+            },
             (RecoverySource::Backup, _) => match (from_backup(&mut recovery, settings, backup.as_ref()).await, tail) {
                 (Err(why), Some(tail)) if newest.are_equal => {
                     (recovery.on_progress)(&format!("{why}; the log archive has the same state"));
@@ -156,6 +179,16 @@ fn recover_with<'a>(
         Ok(Recovered { origin, warnings: [newest.warnings, recovered.warnings].concat(), ..recovered })
     };
     Box::pin(recovering.map_err(|error| store_errors::explain(world, &settings.location, error)))
+}
+
+/// Whether a timeline was written with the SQLite of this program.
+async fn has_our_sqlite(world: &World, bucket: &dyn Bucket, tail: Option<&TimelineEnd>) -> bool {
+    let Some(newest) = tail.and_then(|tail| tail.timeline.bases.last()) else { return false };
+    timelines::describe(bucket, &newest.object.name).await.is_ok_and(|base| is_ours(world, &base))
+}
+
+fn is_ours(world: &World, base: &BaseBackup) -> bool {
+    matches!(fingerprint_warning(world, base), Ok(None))
 }
 
 /// Whether the object store has a log archive that a recovery would consider.
@@ -297,12 +330,21 @@ async fn from_backup(
         (recovery.on_progress)(&format!("{name} is {}", identity::describe(location, labels)));
     }
     recovery.world.disk.create_dir(recovery.directory)?;
-    let path = recovery.directory.join("backup.sqlite");
+    let path = recovery.directory.join(DOWNLOAD);
     // In a copy that has lost the metadata, an older backup of the same size passes for the one in the manifest.
     let expected =
         if settings.copy { None } else { backup.and_then(|backup| identity::digest(backup.labels.as_ref()?)) };
-    let fetched =
-        unpack_expecting(recovery.world, &**recovery.bucket, name, expected, Some(&path), recovery.received).await;
+    let has_expected = expected.is_some();
+    let fetched = unpack_expecting(
+        recovery.world,
+        &**recovery.bucket,
+        name,
+        expected,
+        Some(&path),
+        recovery.received,
+        recovery.on_progress,
+    )
+    .await;
     let labels = fetched.map_err(|error| match (backup, location.unencrypted(), error) {
         (Some(_), _, error) => error.into(),
         // For a directory, the underlying error would only repeat this message.
@@ -311,6 +353,8 @@ async fn from_backup(
         }
         (None, _, error) => RestoreError::context(no_backup, error),
     })?;
+    let provenance =
+        if has_expected || identity::digest(&labels).is_some() { Provenance::Intact } else { Provenance::Foreign };
     // The object may have lost its metadata. Then the labels from its gzip header or from the manifest are used.
     let known = if identity::state(&labels).is_none() { backup.and_then(|backup| backup.labels.clone()) } else { None };
     let labels = known.unwrap_or(labels);
@@ -326,6 +370,8 @@ async fn from_backup(
         state,
         until,
         origin,
+        provenance,
+        downloaded: None,
         warnings: Vec::new(),
     })
 }
@@ -336,7 +382,7 @@ async fn from_point(
     location: &Location,
     point: &RecoveryPoint,
 ) -> Result<Recovered, RestoreError> {
-    recovery.restore(location, point).await.map(from_archive)
+    recovery.restore(location, point).await.map(|restored| from_archive(recovery.world, restored))
 }
 
 /// Recovers the end of a timeline.
@@ -344,12 +390,25 @@ async fn from_timeline(recovery: &mut Replaying<'_>, tail: &TimelineEnd) -> Resu
     let TimelineEnd { cluster, timeline, last, .. } = tail;
     let index = last.clone()?.index;
     (recovery.on_progress)(&format!("the log archive of cluster {cluster} reaches to {}/{index}", timeline.name));
-    recovery.replay(timeline, &timeline.bases, index).await.map(from_archive)
+    recovery.replay(timeline, &timeline.bases, index).await.map(|restored| from_archive(recovery.world, restored))
 }
 
-fn from_archive(Restored { path, file, timeline, index, time, passed_over, .. }: Restored) -> Recovered {
+fn from_archive(world: &World, restored: Restored) -> Recovered {
+    let Restored { path, file, timeline, index, time, passed_over, downloaded, .. } = restored;
+    let is_same = downloaded.as_ref().is_some_and(|downloaded| is_ours(world, &downloaded.base.description));
+    let provenance = if is_same { Provenance::SameSqlite } else { Provenance::Intact };
     let state = format!("the state of timeline {timeline} after log entry {index}");
     let origin = Origin { end: Some(TimelineEntry { timeline, index }), ..Origin::default() };
     let warnings = Vec::from_iter(passed_over.map(|why| format!("{why}; an older base backup has served instead")));
-    Recovered { path, file, source: RecoverySource::Archive, state, until: Some(time), origin, warnings }
+    Recovered {
+        path,
+        file,
+        source: RecoverySource::Archive,
+        state,
+        until: Some(time),
+        origin,
+        provenance,
+        downloaded: downloaded.map(Arc::new),
+        warnings,
+    }
 }

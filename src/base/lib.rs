@@ -6,6 +6,7 @@ pub mod go;
 pub mod metrics;
 pub mod phrases;
 pub mod point_name;
+pub mod progress;
 pub mod reload;
 pub mod secret;
 pub mod sql;

@@ -117,6 +117,7 @@ impl ClusterService {
                     is_member: !members.is_empty(),
                     members: members.into_iter().filter(|_| is_leader).map(|member| member.id).collect(),
                     is_membership_unconfirmed: !is_leader || !self.store.members().is_committed(),
+                    recovery: self.store.consistency().recovery_progress(),
                     is_outvoted: self.store.sqlite_upgrade().is_outvoted(),
                     is_empty: is_leader
                         && !self.store.consistency().was_written()

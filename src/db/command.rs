@@ -20,7 +20,7 @@ use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 pub use generated::{
     Author, Barrier, Boot, Capture, Command, Distrust, Inspect, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit,
-    LoadContent, Parameter, Recompute, RowCounts, Settings, Statement, Step, StreamState, Transaction,
+    LoadContent, Parameter, Recompute, Restore, RowCounts, Settings, Statement, Step, StreamState, Transaction,
 };
 pub use generated::{DutyRecord, Outline, Rowids, Saved, Undo, Vacuum, VacuumPlace, command::Kind, parameter::Value};
 pub use statements::{Borrowed, Execute, Statements};
@@ -30,23 +30,45 @@ pub use statements::{Borrowed, Execute, Statements};
 /// (`src/cluster/forward.rs`) and on log entries (`src/raft/log/record.rs`).
 pub const BODY_MAX: usize = 256 << 20;
 
-/// Field numbers of `Command`: the lowest number in its `oneof kind`, and the numbers of [`Recompute`] and
-/// [`Distrust`].
+/// Field numbers of `Command`: the lowest number in its `oneof kind`, and the numbers of [`Recompute`],
+/// [`Distrust`] and [`Restore`].
 const FIRST_KIND: u32 = 10;
-const CHOICES: [u32; 2] = [20, 21];
+const CHOICES: [u32; 3] = [20, 21, 26];
+/// Those of [`LoadChunk`] and [`LoadCommit`].
+const LOAD_PARTS: [u32; 2] = [14, 15];
 
-/// Whether the encoded `command` is a [`Recompute`] or a [`Distrust`], which choose the nodes whose database is
-/// authoritative. This is much faster than decoding the command.
-pub fn chooses_database(mut command: &[u8]) -> bool {
-    while let Ok((field, wire_type)) = decode_key(&mut command) {
+/// Returns the field number of an encoded command's kind. This is much faster than decoding the command.
+fn kind_number(mut command: &[u8]) -> Option<u32> {
+    loop {
+        let (field, wire_type) = decode_key(&mut command).ok()?;
         if field >= FIRST_KIND {
-            return CHOICES.contains(&field);
+            return Some(field);
         }
-        if skip_field(wire_type, field, &mut command, DecodeContext::default()).is_err() {
-            break;
-        }
+        skip_field(wire_type, field, &mut command, DecodeContext::default()).ok()?;
     }
-    false
+}
+
+/// Whether the encoded `command` decides which nodes have the authoritative database.
+pub fn chooses_database(command: &[u8]) -> bool {
+    kind_number(command).is_some_and(|kind| CHOICES.contains(&kind))
+}
+
+fn part_of_load(command: &Bytes) -> Option<Command> {
+    kind_number(command).filter(|kind| LOAD_PARTS.contains(kind))?;
+    Command::decode(command.clone()).ok()
+}
+
+/// See [`LoadCommit::ends_timeline`].
+pub fn ends_timeline(command: &Bytes) -> bool {
+    matches!(part_of_load(command).and_then(|part| part.kind), Some(Kind::LoadCommit(commit)) if commit.ends_timeline)
+}
+
+/// Returns an encoded command as the log archive stores it.
+pub fn for_archive(command: Bytes) -> Bytes {
+    let Some(mut part) = part_of_load(&command) else { return command };
+    let Some(Kind::LoadChunk(LoadChunk { ends_timeline: true, data, .. })) = &mut part.kind else { return command };
+    data.clear();
+    part.to_bytes()
 }
 
 /// Returns the encoded `command` with only the first `count` of the queued requests that share it. Returns `None` if

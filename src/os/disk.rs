@@ -84,7 +84,8 @@ impl Disk for FileSystem {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        let is_large = |meta: fs::Metadata| meta.is_file() && meta.len() >= LARGE;
+        // A file with another name frees no space. It may be the database, whose locks a second descriptor would release.
+        let is_large = |meta: fs::Metadata| meta.is_file() && meta.len() >= LARGE && meta.nlink() == 1;
         let is_large = fs::symlink_metadata(path).is_ok_and(is_large);
         let file = is_large.then(|| fs::File::open(path)).and_then(Result::ok);
         fs::remove_file(path)?;

@@ -99,6 +99,8 @@ pub struct Raft {
     pub contact: Contact,
     /// How much disk space was missing for the last database that another node has offered.
     pub lacking_bytes: Arc<AtomicU64>,
+    /// The number of the newest attempt at a recovery whose file a leader has offered to this node.
+    pub offered_attempt: Arc<AtomicU64>,
     /// Notified when applying entries needs a checkpoint.
     pub checkpoint_due: Arc<Notify>,
 }
@@ -150,6 +152,7 @@ impl Raft {
                 core,
                 name: Arc::new(name),
                 lacking_bytes: Arc::default(),
+                offered_attempt: Arc::default(),
                 state,
                 log,
                 machine,

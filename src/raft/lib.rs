@@ -16,6 +16,7 @@ pub mod machine;
 pub mod observed;
 pub mod outcomes;
 mod response;
+pub mod restoring;
 pub mod runs;
 pub mod state_machine;
 

@@ -54,6 +54,7 @@ use rqlite_db::current::CurrentDatabase;
 use rqlite_db::database::{Condition, Database, Fault, OpenError, Paths, Replacement};
 use rqlite_db::fingerprint;
 use rqlite_db::image::Image;
+use rqlite_db::page_set::PageSet;
 use rqlite_db::past::{Point, RecentPast};
 use rqlite_db::pin::{FilePin, Pins};
 use rqlite_db::rules::Rules;
@@ -68,8 +69,7 @@ pub enum Checkpoint {
     Clean(Option<u64>),
     /// Readers of an older state block the checkpoint.
     Busy,
-    /// The main file is pinned: someone is reading it, so it must not change.
-    Pinned,
+
     /// Another checkpoint is running.
     Running,
     /// A load is in progress. A checkpoint must not pass the load's first entry, because a restart would then not
@@ -397,6 +397,11 @@ impl Machine {
         self.attestation.record(mark.as_slice());
     }
 
+    /// See [`Database::changed_pages`].
+    pub fn changed_pages(&self) -> Option<PageSet> {
+        self.database.changed_pages()
+    }
+
     /// The pins on the main file.
     pub fn pins(&self) -> &Pins {
         self.database.pins()
@@ -495,11 +500,7 @@ impl Machine {
     pub fn pin(&mut self) -> Result<Result<Pinned, Checkpoint>, Fault> {
         self.unless_damaged(Err(Checkpoint::Damaged), |machine| match machine.checkpoint()? {
             Checkpoint::Clean(index) => Ok(Ok(Pinned { pin: machine.database.pin()?, index })),
-            // The main file is already pinned. If nothing was written since, the file holds the current state and can
-            // be pinned again.
-            Checkpoint::Pinned if machine.wal_frames()? == 0 => {
-                Ok(Ok(Pinned { pin: machine.database.pin()?, index: machine.last_index() }))
-            }
+
             other => Ok(Err(other)),
         })
     }
@@ -631,6 +632,7 @@ impl Machine {
         observed.database = self.condition();
         observed.is_vacuum_unfinished = self.is_vacuum_unfinished;
         observed.last_change = self.applied.last_change;
+        observed.booted_index = self.applied.discarded_by_boot.map_or(0, |id| id.index);
         observed.foreign_keys = self.applied.foreign_keys;
         observed.foreign_keys_default = self.applied.foreign_keys_default;
         observed.stream_foreign_keys = self.applied.stream_foreign_keys;
@@ -687,7 +689,7 @@ impl Machine {
                 Checkpoint::Clean(self.last_index())
             }
             Outcome::Busy => Checkpoint::Busy,
-            Outcome::Pinned => Checkpoint::Pinned,
+
             Outcome::Running => Checkpoint::Running,
         }
     }

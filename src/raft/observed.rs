@@ -48,6 +48,8 @@ pub struct Observed {
     pub repairs: u64,
     /// Index of the last entry with which this process has replaced the database by a file; 0 if there was none.
     pub loaded_index: u64,
+    /// Index of the last boot or recovery, whose file is not in the log; 0 if there was none.
+    pub booted_index: u64,
     /// Whether the last VACUUM that this process has seen still has parts to run.
     pub is_vacuum_unfinished: bool,
     /// Whether row changes are recorded, how many have been recorded so far, and how many of those are delivered.

@@ -61,7 +61,7 @@ pub(crate) fn vote_of(request: &Request) -> Option<&proto::Vote> {
         Request::Vote(request) | Request::PreVote(request) => request.vote.as_ref(),
         Request::Transfer(request) => request.from.as_ref(),
         Request::Snapshot(request) => request.vote.as_ref(),
-        Request::Stage(_) | Request::Read(_) => None,
+        Request::Stage(_) | Request::Read(_) | Request::Recovered(_) => None,
     }
 }
 

@@ -80,7 +80,7 @@ pub(crate) fn write_seed(command: &Command) -> Option<u64> {
     let is_write = match command.kind.as_ref()? {
         Kind::Execute(request) | Kind::Request(request) => !request.statements.texts().all(is_maintenance),
         Kind::LoadCommit(commit) => commit.unchanged_since != Some(0) || commit.outline.is_some(),
-        Kind::Vacuum(_) => false,
+        Kind::Vacuum(_) | Kind::Restore(_) => false,
         _ => true,
     };
     is_write.then(|| command.seed.first_chunk().map_or(0, |bytes| u64::from_le_bytes(*bytes)))

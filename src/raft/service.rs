@@ -78,6 +78,7 @@ impl Service for RaftService {
                         let synced = connection.with_keep_alives(self.raft.log.sync()).await?;
                         synced.map_err(text).and(answer)
                     }
+                    Ok(Request::Recovered(file)) => self.receiver.receive_recovered(&mut connection, file).await?,
                     Ok(Request::Stage(request)) => self.stage(&mut connection, &request).await?,
                     Ok(Request::Vote(_) | Request::PreVote(_)) if self.lacks_data(&connection.peer) => {
                         Err(PeerRefusal::NoData.to_string())
@@ -192,7 +193,9 @@ impl RaftService {
                 Answer::Transfer(proto::TransferAnswer { refusal })
             }
             Request::Read(request) => elsewhere::answer(&self.raft.log, &request).await.map_err(text)?,
-            Request::Snapshot(_) | Request::Stage(_) => unreachable!("`serve` answers these requests itself"),
+            Request::Snapshot(_) | Request::Stage(_) | Request::Recovered(_) => {
+                unreachable!("`serve` answers these requests itself")
+            }
         };
         Ok(answer.into_bytes())
     }

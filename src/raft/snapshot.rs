@@ -8,11 +8,12 @@
 //!                                                                      ⇒ machine: next generation
 //! ```
 //!
-//! Both sides hold only a few chunks in memory. A slow receiver doesn't block the sender's checkpoints: before the next
-//! checkpoint, the unread rest of the file is copied to a spool file (`src/db/files/pin.rs`). The receiver keeps its
+//! Both sides hold only a few chunks in memory. A slow receiver doesn't block the sender's checkpoints, which save
+//! the unsent pages before they overwrite them (`src/db/files/pin.rs`). The receiver keeps its
 //! old database until it switches to the new database by atomically replacing `db.state`.
 
 pub mod receiver;
+mod recovered;
 
 use std::io::{self, Read, Write};
 use std::sync::Arc;
@@ -174,21 +175,30 @@ impl SnapshotSender {
         }
         let what = format!("the whole database ({}, up to log entry {index})", go::bytes::friendly(size));
         tracing::info!("sending {what} to node {}", target.id);
-        let lane = Lane::start(&*self.world.lanes, "snapshot-send", (pin, 0));
-        let read = || {
-            lane.call(move |(pin, crc32c)| {
-                let bytes = pin.read(CHUNK_BYTES)?;
-                *crc32c = crc32c::crc32c_append(*crc32c, &bytes);
-                Ok::<_, io::Error>((if answer.inflates { deflate(bytes)? } else { bytes }, *crc32c))
-            })
-        };
-        stream(&mut connection, read).await?;
+        self.send_pinned(&mut connection, pin, answer.inflates).await?;
         if let Some(first) = answer.changes_from {
             self.send_changes(&mut connection, first.max(delivered), end).await?;
         }
         let answer = self::answer(&mut connection).await?;
         tracing::info!("sent {what} to node {}", target.id);
         response(&answer, &vote)
+    }
+
+    async fn send_pinned(
+        &self,
+        connection: &mut Connection,
+        pin: Arc<FilePin>,
+        deflates: bool,
+    ) -> Result<(), SendError> {
+        let lane = Lane::start(&*self.world.lanes, "snapshot-send", (pin, 0));
+        let read = || {
+            lane.call(move |(pin, crc32c)| {
+                let bytes = pin.read(CHUNK_BYTES)?;
+                *crc32c = crc32c::crc32c_append(*crc32c, &bytes);
+                Ok::<_, io::Error>((if deflates { deflate(bytes)? } else { bytes }, *crc32c))
+            })
+        };
+        stream(connection, read).await
     }
 
     /// Sends the recorded changes from number `first` up to `end`.

@@ -200,7 +200,7 @@ impl StateMachine {
         }
     }
 
-    /// Waits until the disk has space for more entries. If readers or backups block the checkpoint that would free the
+    /// Waits until the disk has space for more entries. If readers block the checkpoint that would free the
     /// space, `src/store/upkeep/checkpoint.rs` deals with them.
     async fn wait_for_space(&self, mut space: DiskSpace) -> io::Result<()> {
         loop {

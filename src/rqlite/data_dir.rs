@@ -34,8 +34,18 @@ const DIRECTORIES: &[&str] = &["db", "raft", "raft/log", "tmp"];
 /// remove it.
 fn is_needed(directory: &str, name: &str) -> bool {
     match directory {
-        "" => ["applying", "cdc", "db.state", "db.state.tmp", "extensions", "forming.json", "past", "reserve"]
-            .contains(&name),
+        "" => [
+            "applying",
+            "cdc",
+            "db.state",
+            "db.state.tmp",
+            "extensions",
+            "forming.json",
+            "past",
+            "reserve",
+            "restoring",
+        ]
+        .contains(&name),
         "db" => generation_of(name).is_some(),
         "raft" => ["peers.info", "peers.json", "vote", "vote.tmp"].contains(&name),
         "raft/log" => name.ends_with(".seg"),

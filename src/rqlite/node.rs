@@ -22,6 +22,7 @@ use inputs::Inputs;
 pub use inputs::{check_inputs, check_ports};
 
 use crate::auth::{Auth, Credentials};
+use crate::backup::Inheritance;
 use crate::backup::auto_restore::{self, Restore};
 use crate::backup::{self, Auto};
 use crate::cdc::{Cdc, Delivery};
@@ -597,19 +598,30 @@ async fn open(
     if let Some(cdc) = cdc {
         spawn(cdc.watch());
     }
+    let inheritance = Inheritance::default();
     if let Some(settings) = backups {
         let world = world.clone();
         let store = store.clone();
         let metrics = api.metrics.clone();
         let begins_with = own.data_dir.begins_with().into();
-        spawn(backups::run(world, store, metrics, settings, running, begins_with));
+        spawn(backups::run(world, store, metrics, settings, running, begins_with, inheritance.clone()));
     }
     let Some(Auto { http, recovered, .. }) = auto else { return Ok((store, None)) };
     let restore = restore.filter(|_| awaits_backup).map(|settings| {
         let world = world.clone();
         let store = store.clone();
         let metrics = api.metrics.clone();
-        Restore { world, store, http, settings, metrics, client, recovered, node_id: config.node_id.clone() }
+        Restore {
+            world,
+            store,
+            http,
+            settings,
+            metrics,
+            client,
+            recovered,
+            inheritance,
+            node_id: config.node_id.clone(),
+        }
     });
     Ok((store, restore))
 }

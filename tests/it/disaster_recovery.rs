@@ -1,6 +1,7 @@
 //! Disaster recovery: all nodes are lost, and a new cluster starts from the newest state in the object store.
 
 mod gaps;
+mod large;
 mod manifest;
 mod promotion;
 mod retention;
@@ -37,6 +38,8 @@ const NAME: &str = "db.gz";
 struct Reads {
     rules: Mutex<Vec<(String, Outcome)>>,
     keys: Mutex<BTreeSet<String>>,
+    /// Number of reads of pages.
+    pages: AtomicU32,
     /// The outcomes of the next requests, of any kind.
     burst: Mutex<Vec<Outcome>>,
     /// The only object that the account may access, if there is such a limit.
@@ -58,6 +61,7 @@ impl Faults for Reads {
             return Outcome::Done;
         }
         self.keys.lock().insert(key.into());
+        self.pages.fetch_add(key.contains("/pages/").into(), Ordering::Relaxed);
         self.rules.lock().iter().find(|(part, _)| key.contains(part)).map_or(Outcome::Done, |(_, fate)| *fate)
     }
 }

@@ -380,7 +380,11 @@ impl Store {
 
     /// Leaves a backup as rqlite makes it, in the place of the cluster's backups.
     pub fn put_backup_of_rqlite(&self) {
-        self.objects.put(BUCKET, NAME, OF_RQLITE, [("x-rqlite-auto-backup-id".into(), "7".into())].into());
+        // A stale read gets the version before the last, and must find this backup too. One that turns up only after the
+        // cluster has begun counts as the work of a running rqlite, which a person has to settle.
+        for _ in 0..2 {
+            self.objects.put(BUCKET, NAME, OF_RQLITE, [("x-rqlite-auto-backup-id".into(), "7".into())].into());
+        }
     }
 
     /// Whether a node may still be waiting for an answer that never comes. Such a fault outlasts the chaos phase, until

@@ -60,8 +60,8 @@ fn a_compressed_backup_that_loses_its_file_fails() {
             Options { format: Format::Binary, compress: true, noleader: false, timeout: Duration::from_secs(30) };
         let backup = served.store.backups().backup(options).await.unwrap();
         let written = served.insert(50).await;
-        // Before the checkpoint can overwrite the main file, it has to copy the unread rest of the backup to a spool
-        // file. Make that copy fail.
+        // Before the checkpoint can overwrite the main file, it has to save the old pages for the backup. Make that
+        // fail.
         let path = "tmp/lease-0".into();
         served.disk.arm(Failure { counted: Counted::Writes, path, after: 0, error: Error::NoSpace });
         assert!(served.checkpoint().await >= written);

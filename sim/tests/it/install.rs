@@ -119,7 +119,7 @@ impl Script for Story {
                 model.check(host, node);
                 if let Some(background) = background.take() {
                     let outcome = node.machine.end_background(background)?;
-                    assert!(matches!(outcome, Checkpoint::Clean(_) | Checkpoint::Pinned), "{outcome:?}");
+                    assert!(matches!(outcome, Checkpoint::Clean(_)), "{outcome:?}");
                 }
                 continue;
             }

@@ -157,11 +157,7 @@ impl Script for Story {
                 assert_eq!(node.machine.end_background(begun), Ok(Checkpoint::LoadOpen));
             }
             if self.pins.contains(&index) && node.machine.open_load().is_none() {
-                let mut pinned = node.machine.pin()?;
-                if pinned.as_ref().err() == Some(&Checkpoint::Pinned) {
-                    node.machine.pins().spool(&node.world.disk, &node.paths.temporary());
-                    pinned = node.machine.pin()?;
-                }
+                let pinned = node.machine.pin()?;
                 let pinned = pinned.map_err(|why| format!("{why:?}")).expect("the file can be pinned");
                 assert_eq!(pinned.index, Some(index));
                 bounds.durable = index;

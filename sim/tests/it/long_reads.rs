@@ -251,7 +251,7 @@ fn backups_share_a_copy_and_idle_ones_end_when_space_is_short() {
         tokio::time::sleep(Duration::from_secs(61)).await;
         slow_bytes.extend(slow.next().await.unwrap().unwrap());
         let (new, mut new_bytes) = stalled_backup(&served, Format::Binary).await;
-        served.disk.set_capacity(Some(served.disk.used() + (64 << 20) + (300 << 10)));
+        served.disk.set_capacity(Some(served.disk.used() + (60 << 20)));
         let written = served.insert(1).await;
         assert!(served.checkpoint().await >= written, "{:?}", served.temporary_files());
         served.disk.set_capacity(None);
@@ -265,8 +265,7 @@ fn backups_share_a_copy_and_idle_ones_end_when_space_is_short() {
     });
 }
 
-/// If a stop didn't end running backups, the node's last checkpoint would first have to copy the whole database for
-/// them.
+/// If a stop didn't end running backups, the node's last checkpoint would first have to save old pages for them.
 #[test]
 fn a_stop_ends_backups_and_leaves_no_copies() {
     serve(PLENTY, |served| async move {
@@ -279,6 +278,25 @@ fn a_stop_ends_backups_and_leaves_no_copies() {
         assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
         assert_eq!(stalled.next().await.unwrap_err().to_string(), "the node is stopping");
         assert!(served.temporary_files().is_empty(), "{:?}", served.temporary_files());
+    });
+}
+
+#[test]
+fn a_backup_takes_space_only_for_the_pages_that_change() {
+    serve(PLENTY, |served| async move {
+        served.insert(1000).await;
+        let whole = all(served.backup(Format::Binary).await).await.unwrap();
+        let (stalled, mut bytes) = stalled_backup(&served, Format::Binary).await;
+        served.execute("DELETE FROM t WHERE id = 700").await;
+        served.checkpoint().await;
+        let kept = served.disk.content("/data/tmp/lease-0".as_ref()).unwrap();
+        assert!(kept.len() < whole.len() / 20, "{} of {} bytes", kept.len(), whole.len());
+        // The next checkpoint also cuts the file short.
+        served.execute("DELETE FROM t").await;
+        served.execute("VACUUM").await;
+        served.checkpoint().await;
+        bytes.extend(all(stalled).await.unwrap());
+        assert!(bytes == whole);
     });
 }
 

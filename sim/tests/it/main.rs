@@ -30,6 +30,7 @@ mod half_applied_entry;
 mod harness;
 mod install;
 mod interrupted_load;
+mod interrupted_recovery;
 mod lagging_listing;
 mod lagging_node;
 mod large_database;

@@ -174,13 +174,8 @@ impl Node {
         Ok(())
     }
 
-    /// Makes a checkpoint. If pins are in the way, their unread part is first copied to `tmp/`.
     pub fn checkpoint(&mut self, bounds: &mut IndexBounds) -> Result<(), Fault> {
-        let mut outcome = self.machine.checkpoint()?;
-        if outcome == Checkpoint::Pinned {
-            self.machine.pins().spool(&self.world.disk, &self.paths.temporary());
-            outcome = self.machine.checkpoint()?;
-        }
+        let outcome = self.machine.checkpoint()?;
         assert_eq!(outcome, Checkpoint::Clean(Some(self.index())));
         bounds.durable = self.index();
         Ok(())

@@ -9,9 +9,11 @@ use futures::StreamExt;
 use sha2::{Digest, Sha256};
 
 use super::identity;
-use rqlite_base::world::disk::FREE_MIN;
-use rqlite_base::world::{Disk, File, Lane, Open, World};
+use rqlite_base::progress::Meter;
+use rqlite_base::world::disk::{FREE_MIN, ensure_space};
+use rqlite_base::world::{Disk, Lane, World};
 use rqlite_db::backup::BackupDigest;
+use rqlite_db::checksums::incoming::IncomingStream;
 use rqlite_objects::encrypted::{NO_KEY, is_encrypted};
 use rqlite_objects::{self as objects, Bucket, Labels};
 
@@ -20,6 +22,9 @@ const GZIP_MAGIC: &[u8] = &[0x1f, 0x8b, 8];
 
 /// Bytes written between two checks of the free disk space.
 const SPACE_CHECK_BYTES: u64 = 1 << 20;
+
+/// Receives progress messages, one line at a time.
+pub type OnProgress<'a> = &'a mut (dyn FnMut(&str) + Send);
 
 /// Why a backup can't be read. The messages are written for operators.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -95,7 +100,7 @@ pub(crate) async fn unpack(
     target: Option<&Path>,
     received: &mut u64,
 ) -> Result<Labels, Error> {
-    unpack_expecting(world, bucket, name, None, target, received).await
+    unpack_expecting(world, bucket, name, None, target, received, &mut |_| ()).await
 }
 
 /// Like [`unpack`]. If the object's labels have no checksum, its content must have the `expected` one.
@@ -106,6 +111,7 @@ pub(crate) async fn unpack_expecting(
     expected: Option<BackupDigest>,
     target: Option<&Path>,
     received: &mut u64,
+    on_progress: OnProgress<'_>,
 ) -> Result<Labels, Error> {
     let unread = |error| Error::from(error).naming(name);
     let (found, mut content) = bucket.read(name).await.map_err(unread)?;
@@ -126,7 +132,10 @@ pub(crate) async fn unpack_expecting(
         }
         _ => error.into(),
     };
+    let mut meter = Meter::of_bytes("downloading", found.size);
+    let before = *received;
     while let Some(bytes) = content.next().await {
+        meter.note(*received - before, &mut *on_progress);
         let bytes = bytes.map_err(unread)?;
         *received += bytes.len() as u64;
         let written = lane.call(move |unpacker| unpacker.as_mut().expect("opened above").write(&bytes));
@@ -182,6 +191,7 @@ impl Unpacker {
             Self::Unknown(_, output) | Self::Plain(output) => output,
             Self::Gzip(decoder) => decoder.finish()?,
         };
+        output.target.map(|target| target.file.finish()).transpose()?;
         Ok(BackupDigest { sha256: format!("{:x}", output.sha256.finalize()), size: output.length })
     }
 }
@@ -199,13 +209,19 @@ struct Output {
 struct Target {
     disk: Arc<dyn Disk>,
     path: PathBuf,
-    file: Box<dyn File>,
+    file: IncomingStream,
 }
 
 impl Output {
     fn open(disk: Arc<dyn Disk>, path: Option<PathBuf>, size_max: u64) -> io::Result<Self> {
         let target = match path {
-            Some(path) => Some(Target { file: disk.open(&path, Open::CreateNew)?, disk, path }),
+            Some(path) => {
+                let file = IncomingStream::create(&*disk, &path)?;
+                if size_max < u64::MAX {
+                    ensure_space(&*disk, &path, size_max)?;
+                }
+                Some(Target { file, disk, path })
+            }
             None => None,
         };
         Ok(Self { target, size_max, ..Self::default() })
@@ -219,11 +235,11 @@ impl Write for Output {
             let text = format!("unpacked, it is longer than the {} bytes that its labels say", self.size_max);
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
-        if let Some(Target { disk, path, file }) = &self.target {
+        if let Some(Target { disk, path, file }) = &mut self.target {
             if end / SPACE_CHECK_BYTES > self.length / SPACE_CHECK_BYTES && disk.free_space(path)? < FREE_MIN {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            file.write_at(bytes, self.length)?;
+            file.append(bytes)?;
         }
         self.sha256.update(bytes);
         self.length = end;

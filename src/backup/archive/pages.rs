@@ -20,8 +20,10 @@
 mod build;
 mod download;
 mod image;
+mod inheritance;
 mod inventory;
 mod map;
+mod resume;
 mod root;
 mod siblings;
 mod spill;
@@ -35,11 +37,12 @@ use crate::access::unpack::Error;
 use rqlite_base::world::panics::Subtask;
 use rqlite_objects as objects;
 
-pub(crate) use build::ReadPage;
 pub use download::LostObjects;
 pub(crate) use download::{PagedBase, verify};
 pub use image::LocalPages;
 pub(crate) use image::{Place, StoredImage};
+pub use inheritance::Inheritance;
+pub(crate) use inheritance::{Downloaded, LastPages};
 pub(crate) use inventory::Inventory;
 pub(crate) use root::{Object, ObjectId};
 pub(crate) use upload::{Predecessor, Request, Source, Upload};

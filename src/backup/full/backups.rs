@@ -18,6 +18,7 @@ use crate::access::identity;
 use crate::access::pending_object::{Capabilities, capabilities, may_read};
 use crate::access::store_checks::{Enforcement, Finding, check_rules, conditions, object_settings};
 use crate::access::unpack;
+use crate::archive::pages::Inheritance;
 use crate::archive::writing::archiver::{Archiver, LogArchive};
 use crate::config::{self, DAY, Keep};
 use crate::leader::pace::Pace;
@@ -63,6 +64,7 @@ impl AutoBackups {
         settings: &config::Backup,
         metrics: &Arc<Metrics>,
         begins_with: &str,
+        inheritance: &Inheritance,
     ) -> Self {
         let location = &settings.location;
         let every = settings.history.as_ref().map_or(Duration::ZERO, |history| history.every);
@@ -75,7 +77,7 @@ impl AutoBackups {
         let keeper =
             Arc::new(Keeper::new(world, store, http, settings, health.clone(), recorder.clone(), prefix.clone()));
         let context = Context { world, store, http, location, metrics, keeper, recorder };
-        let archive = settings.history.clone().map(LogArchive::new);
+        let archive = settings.history.clone().map(|history| LogArchive::new(history, inheritance.clone()));
         let archiver = archive.map(|archive| Archiver::with(archive, &context, Arc::default()));
         let own = FullBackups {
             settings: settings.clone(),
@@ -138,6 +140,9 @@ impl AutoBackups {
             let interval = self.job.settings.interval;
             let every = go::Duration::from_std(interval);
             let every = match self.archiver().map(|archiver| go::Duration::from_std(archiver.interval())) {
+                Some(log) if self.job.settings.is_on_demand => {
+                    format!("{log}, so a loss of all nodes costs about {log} of writes")
+                }
                 Some(log) => format!(
                     "{log}, so a loss of all nodes costs about {log} of writes; a full backup follows every {every}"
                 ),
@@ -182,6 +187,12 @@ impl AutoBackups {
             return Ok(false);
         }
         self.test_store(memory).await?;
+        if self.job.settings.is_on_demand && !self.rounds.is_open() {
+            let mut health = self.health();
+            health.complete_at = Some(asked_at);
+            health.error = None;
+            return Ok(false);
+        }
         let started = Instant::now();
         let now = self.world.clock.now();
         let bucket = self.background_bucket()?;
@@ -226,13 +237,7 @@ impl AutoBackups {
             if !mem::replace(&mut memory.has_logged_volume, true) {
                 self.log_volume(bytes);
             }
-            // Daily backups are made slightly less than a day apart. Without this margin, the daily verification
-            // wouldn't be due yet.
-            let margin = if self.job.settings.is_daily { DAY / 4 } else { Duration::ZERO };
-            if memory.verified.is_none()
-                || self.job.settings.verify <= self.poll_interval()
-                || schedule.due_in(Duty::Verification).is_none_or(|time| time <= margin)
-            {
+            if self.verifies_next(memory) {
                 memory.unverified = Some(name.clone());
             }
             memory.is_damaged = false;
@@ -314,7 +319,7 @@ impl AutoBackups {
     /// Logs how many bytes a day the configured `interval` causes to be uploaded, if each backup has `bytes`.
     fn log_volume(&self, bytes: u64) {
         let settings = &self.job.settings;
-        if settings.is_daily {
+        if settings.is_rare {
             return;
         }
         let daily = go::bytes::friendly((bytes as f64 * DAY.div_duration_f64(settings.interval)) as u64);
@@ -342,7 +347,7 @@ impl AutoBackups {
     async fn verify(&self, name: String, memory: &mut BackupMemory) -> Result<(), RoundError> {
         let uploader = &self.metrics.uploader;
         let began = Instant::now();
-        if let Err(error) = self.try_restore(&name).await {
+        if let Err(error) = self.try_restore(&name, memory).await {
             uploader.num_verifications_fail.increment();
             self.record_failed(Duty::Verification, &error);
             // A recovery can't read a backup in cold storage, so such a backup counts as damaged.
@@ -371,10 +376,18 @@ impl AutoBackups {
     }
 
     /// Downloads and decompresses a backup. If the disk has room for the file, also checks it as a restore would.
-    async fn try_restore(&self, name: &str) -> Result<(), RoundError> {
+    /// That copy is unnecessary if the same bytes were checked before their upload.
+    async fn try_restore(&self, name: &str, memory: &BackupMemory) -> Result<(), RoundError> {
         let bucket = self.background_bucket()?;
         let found = bucket.head(name).await.map_err(unpack::Error::from)?;
-        let size = found.and_then(|found| identity::digest(&found.labels)).map_or(0, |digest| digest.size);
+        let digest = found.and_then(|found| identity::digest(&found.labels));
+        if let Some((sha256, outcome)) = &memory.checked
+            && digest.as_ref().is_some_and(|digest| digest.sha256 == *sha256)
+        {
+            unpack::unpack(&self.world, &*bucket, name, None, &mut 0).await?;
+            return outcome.clone().map_err(|why| unpack::Error::Damaged(why).into());
+        }
+        let size = digest.map_or(0, |digest| digest.size);
         let file =
             self.store.backups().path_for_copy(size).map(|path| TemporaryFile::new(self.world.disk.clone(), path));
         unpack::unpack(&self.world, &*bucket, name, file.as_ref().map(TemporaryFile::path), &mut 0).await?;

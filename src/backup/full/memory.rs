@@ -14,6 +14,7 @@ use crate::leader::publisher::Publisher;
 use crate::leader::requests::Requests;
 use rqlite_base::world::UnixTime;
 use rqlite_store::backup::DatabaseState;
+use rqlite_store::schedule::Duty;
 
 /// How often the leader checks whether a daily backup is due.
 const DAILY_POLL_INTERVAL: Duration = Duration::from_secs(600);
@@ -51,6 +52,8 @@ pub struct BackupMemory {
     pub(crate) has_logged_volume: bool,
     /// The name of the last backup that this process has read back without errors.
     pub(crate) verified: Option<String>,
+    /// The SHA-256 of the last backup whose content this process has checked before the upload, and the outcome.
+    pub(crate) checked: Option<(String, Result<(), String>)>,
     /// Name of a backup that is due to be read back.
     pub(crate) unverified: Option<String>,
     /// Number of rounds in which the object store has denied the permission to copy a predecessor's backup.
@@ -87,19 +90,29 @@ pub(crate) struct BackupStatus {
 
 impl AutoBackups {
     /// Whether the backup of the state `there` is recent enough, although the database is in the newer `state`. That is
-    /// the case for a daily backup from the last day, because the log archive has the later writes.
+    /// the case for a rare backup from the last interval, because the log archive has the later writes.
     pub(crate) fn is_recent(&self, there: &DatabaseState, made_at: Option<UnixTime>, state: &DatabaseState) -> bool {
         // A backup from the future was made with a wrong clock.
         let age = made_at.and_then(|made_at| self.world.clock.now().checked_since(made_at));
-        self.job.settings.is_daily
+        self.job.settings.is_rare
             && !self.rounds.is_open()
             && there.incarnation == state.incarnation
-            && age.is_some_and(|age| age + DAILY_POLL_INTERVAL <= DAY)
+            && age.is_some_and(|age| age + DAILY_POLL_INTERVAL <= self.job.settings.interval)
+    }
+
+    /// Whether the next backup is to be read back.
+    pub(crate) fn verifies_next(&self, memory: &BackupMemory) -> bool {
+        // Daily backups are made slightly less than a day apart. Without this margin, the daily verification
+        // wouldn't be due yet.
+        let margin = if self.job.settings.is_rare { DAY / 4 } else { Duration::ZERO };
+        memory.verified.is_none()
+            || self.job.settings.verify <= self.poll_interval()
+            || self.store.schedule().due_in(Duty::Verification).is_none_or(|time| time <= margin)
     }
 
     /// Returns the time between two rounds.
     pub(crate) fn poll_interval(&self) -> Duration {
-        if self.job.settings.is_daily { DAILY_POLL_INTERVAL } else { self.job.settings.interval }
+        if self.job.settings.is_rare { DAILY_POLL_INTERVAL } else { self.job.settings.interval }
     }
 
     pub(crate) fn backup_status(&self) -> MutexGuard<'_, BackupStatus> {

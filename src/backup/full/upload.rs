@@ -96,9 +96,14 @@ impl<'a> Upload<'a> {
         {
             sleep_until(rested_at).await;
         }
-        let Some(SealedBackup { state, seal, backup }) = store.backups().sealed_backup(options).await? else {
+        let checks_all =
+            !settings.vacuum && self.backups.capabilities().may_read && self.backups.verifies_next(self.memory);
+        let Some(SealedBackup { state, seal, checked, backup }) =
+            store.backups().sealed_backup(options, checks_all).await?
+        else {
             return Ok(None);
         };
+        self.memory.checked = checked.map(|outcome| (seal.sha256.clone(), outcome));
         let (stamp, replaced) = if settings.timestamp { (stamp(self.now), None) } else { (String::new(), newest) };
         if let Some((old, found)) = &replaced
             && !is_own

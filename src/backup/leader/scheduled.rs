@@ -63,7 +63,7 @@ impl Worker for BackupDuties {
             }
             // Whether a full backup is due depends on the backup in the object store. The schedule only keeps its
             // record.
-            Duty::FullBackup | Duty::Optimize | Duty::Vacuum | Duty::Inspection => None,
+            Duty::FullBackup | Duty::Optimize | Duty::Vacuum | Duty::Inspection | Duty::RecoveryCheck => None,
         }
     }
 

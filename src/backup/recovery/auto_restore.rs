@@ -1,5 +1,5 @@
 //! Starts a new cluster from a backup. The node that leads while the database is still empty downloads the backup and
-//! loads it.
+//! [installs](Attempt) it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,14 +9,15 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::restore_error::RestoreError;
+use crate::archive::pages::Inheritance;
 use crate::config;
 use crate::recovery::{self, Recovered};
 use rqlite_base::go;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
 use rqlite_cluster as cluster;
-use rqlite_db::temporary::{TemporaryDirectory, TemporaryFile};
 use rqlite_objects::Http;
+use rqlite_store::load::Attempt;
 use rqlite_store::members::Member;
 use rqlite_store::{self as store, Store};
 
@@ -63,6 +64,7 @@ pub struct Restore {
     pub client: cluster::Client,
     pub recovered: watch::Sender<Option<Recovered>>,
     pub node_id: String,
+    pub inheritance: Inheritance,
 }
 
 impl Restore {
@@ -81,14 +83,28 @@ impl Restore {
                     self.follow(&mut restorer).await;
                     continue;
                 }
-                if self.store.leadership().confirmed_ago().is_none() {
+                let Ok(attempt) = Attempt::begin(&self.store).await else {
                     sleep(POLL_INTERVAL).await;
                     continue;
-                }
+                };
                 tracing::info!("this node is now leader, auto-restoring from {location}");
-                let (file, recovered) = match self.recover().await {
+                let overtaken = async {
+                    while !attempt.is_overtaken() {
+                        sleep(POLL_INTERVAL).await;
+                    }
+                };
+                let recovered = tokio::select! {
+                    biased;
+                    () = overtaken => {
+                        attempt.give_up().await;
+                        continue;
+                    }
+                    recovered = self.recover(&attempt) => recovered,
+                };
+                let mut recovered = match recovered {
                     Ok(Some(recovered)) => recovered,
                     Ok(None) => {
+                        attempt.give_up().await;
                         tracing::warn!(
                             "{location} has no backup, so the cluster starts empty, because if_exists is set"
                         );
@@ -98,12 +114,12 @@ impl Restore {
                     }
                     // Another node leads now, and restores the backup.
                     Err(_) if !self.store.is_leader() => continue,
-                    Err(error) => return self.fail(Error::Download(error)),
+                    Err(error) => return self.fail(&attempt, Error::Download(error)).await,
                 };
                 recovered.warnings.iter().for_each(|warning| tracing::warn!("auto-restore: {warning}"));
-                let origin = recovered.origin.clone();
-                self.recovered.send_replace(Some(recovered));
-                match self.store.loads().load_initial(file, &origin).await {
+                self.bequeath(&attempt, &mut recovered);
+                self.recovered.send_replace(Some(recovered.clone()));
+                match attempt.install(&recovered.path, recovered.provenance, &recovered.origin).await {
                     Ok(()) => {
                         tracing::info!("node auto-restored successfully from {location}");
                         self.metrics.store.num_auto_restores.increment();
@@ -121,9 +137,12 @@ impl Restore {
                         sleep(POLL_INTERVAL).await;
                     }
                     Err(store::Error::InvalidData(why)) => {
-                        return self.fail(Error::InvalidData { from: location.to_string(), why });
+                        return self.fail(&attempt, Error::InvalidData { from: location.to_string(), why }).await;
                     }
-                    Err(source) => return self.fail(Error::Load { from: location.to_string(), source }),
+                    Err(_) if !self.store.is_leader() => attempt.give_up().await,
+                    Err(source) => {
+                        return self.fail(&attempt, Error::Load { from: location.to_string(), source }).await;
+                    }
                 }
             }
         })
@@ -209,7 +228,21 @@ impl Restore {
         }
     }
 
-    fn fail(&self, error: Error) -> Result<(), Error> {
+    /// Leaves the downloaded base backup to the archiver. Without it, the first base backup just takes longer.
+    fn bequeath(&self, attempt: &Attempt, recovered: &mut Recovered) {
+        let past = self.store.archive().recent_past().clone();
+        let downloaded = recovered.downloaded.take().and_then(Arc::into_inner).zip(recovered.file.replayed.take());
+        let last = downloaded.filter(|_| self.store.archive().is_wanted()).and_then(|(downloaded, replayed)| {
+            downloaded
+                .keep(Arc::new(move || past.scratch_path()), Arc::unwrap_or_clone(replayed), attempt.number())
+                .ok()
+        });
+        *self.inheritance.0.lock() = last;
+    }
+
+    async fn fail(&self, attempt: &Attempt, error: Error) -> Result<(), Error> {
+        attempt.give_up().await;
+        self.inheritance.0.lock().take();
         self.metrics.store.num_auto_restores_failed.increment();
         if !self.settings.continue_on_failure {
             return Err(error);
@@ -222,9 +255,9 @@ impl Restore {
     /// Recovers the state that the settings ask for. If that fails and `continue_on_failure` is set, tries older
     /// states, which are better than an empty database. Returns `None` if the object store has no backup and
     /// `if_exists` allows that.
-    async fn recover(&self) -> Result<Option<(TemporaryFile, Recovered)>, RestoreError> {
+    async fn recover(&self, attempt: &Attempt) -> Result<Option<Recovered>, RestoreError> {
         tracing::info!("auto-restore requested, initiating download");
-        let why = match self.download(&self.settings).await {
+        let why = match self.download(attempt, &self.settings).await {
             Err(why) if self.store.is_leader() => why,
             downloaded => return downloaded,
         };
@@ -234,7 +267,10 @@ impl Restore {
             tracing::error!(
                 "auto-restore: {why}; trying an older state, because continue_on_failure is set: {alternative}"
             );
-            match self.download(&config::Restore { at: alternative.target.clone(), ..self.settings.clone() }).await {
+            match self
+                .download(attempt, &config::Restore { at: alternative.target.clone(), ..self.settings.clone() })
+                .await
+            {
                 Err(why) => tracing::warn!("auto-restore: {why}"),
                 downloaded => return downloaded,
             }
@@ -242,24 +278,23 @@ impl Restore {
         Err(recovery::advise(why, &alternatives))
     }
 
-    /// Downloads and decompresses the backup. Failed attempts are retried until there has been no progress for the
-    /// settings' `timeout`. An attempt counts as progress if it has received more bytes than all earlier attempts.
-    async fn download(&self, settings: &config::Restore) -> Result<Option<(TemporaryFile, Recovered)>, RestoreError> {
+    /// Downloads and decompresses the backup. Failed downloads are retried until there has been no progress for the
+    /// settings' `timeout`. A download counts as progress if it has come further than all earlier ones.
+    async fn download(&self, attempt: &Attempt, settings: &config::Restore) -> Result<Option<Recovered>, RestoreError> {
         let started = Instant::now();
         let mut backoff = BACKOFF_MIN;
         let mut advanced = started;
         let mut furthest = 0;
         loop {
-            let file = TemporaryFile::new(self.world.disk.clone(), self.store.temporary("backup"));
             let mut bytes = 0;
-            let error = match self.fetch(settings, &file, &mut bytes).await {
+            let error = match self.fetch(settings, attempt, &mut bytes).await {
                 Ok(None) => return Ok(None),
                 Ok(Some(recovered)) => {
                     self.metrics.downloader.num_downloads_ok.increment();
                     self.metrics.downloader.download_bytes.add(bytes as usize);
                     let took = go::Duration::from_std(started.elapsed());
                     tracing::info!("auto-restore file downloaded in {took}");
-                    return Ok(Some((file, recovered)));
+                    return Ok(Some(recovered));
                 }
                 Err(error) => error,
             };
@@ -282,17 +317,19 @@ impl Restore {
     async fn fetch(
         &self,
         settings: &config::Restore,
-        file: &TemporaryFile,
+        attempt: &Attempt,
         received: &mut u64,
     ) -> Result<Option<Recovered>, RestoreError> {
         if settings.if_exists && recovery::is_empty(&self.world, &self.http, settings).await? {
             return Ok(None);
         }
-        let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
-        let on_progress = &mut |message: &str| tracing::info!("auto-restore: {message}");
-        let recovered =
-            recovery::recover(&self.world, &self.http, settings, directory.path(), received, on_progress).await?;
-        self.world.disk.rename(&recovered.path, file.path())?;
-        Ok(Some(Recovered { path: file.path().into(), file: file.path().to_path_buf().into(), ..recovered }))
+        let directory = attempt.directory().await?;
+        let on_progress = &mut |message: &str| attempt.report(message);
+        let recovered = recovery::recover(&self.world, &self.http, settings, &directory, received, on_progress).await;
+        // After a failed fsync, the cache may have pages that the disk lacks, so such a file must not be used again.
+        if let Err(RestoreError::Replay(_)) = &recovered {
+            attempt.give_up().await;
+        }
+        recovered.map(Some)
     }
 }

@@ -8,6 +8,8 @@ use std::any::Any;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use crate::go::bytes::friendly;
+
 /// Disk space that is kept free, in bytes. With less free space, the node refuses all work that it may refuse. The
 /// amount is enough for two segments of the log, and as much again for writes in progress.
 pub const FREE_MIN: u64 = 32 << 20;
@@ -128,6 +130,17 @@ pub fn shortage(disk: &dyn Disk, database: &Path, temporary: &Path) -> Option<io
     // start.
     let _ = disk.remove(&path).or_else(|_| disk.remove(&path));
     tried.err().filter(is_full)
+}
+
+/// Fails unless `bytes` more can be written to the disk of `path`, beside [`FREE_MIN`].
+pub fn ensure_space(disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<()> {
+    let (need, free) = (bytes.saturating_add(FREE_MIN), disk.free_space(path)?);
+    if free >= need {
+        return Ok(());
+    }
+    let text =
+        format!("insufficient disk space: the database needs {}, and {} are free", friendly(need), friendly(free));
+    Err(io::Error::new(io::ErrorKind::StorageFull, text))
 }
 
 /// Removes what is at `path`, with everything in it if that is a directory. Links aren't followed.

@@ -21,6 +21,7 @@ const BOOT: u32 = 18;
 const TRANSACTION: u32 = 23;
 const VACUUM: u32 = 24;
 const UNDO: u32 = 25;
+const RESTORE: u32 = 26;
 /// Field numbers in the nested messages: the statements of a request and whether they are atomic, the steps of a
 /// transaction and its seed, the size of a load, and where a part of a VACUUM begins.
 const STATEMENTS: u32 = 1;
@@ -112,7 +113,7 @@ impl<'a> Write<'a> {
             REQUEST if request(command).is_some() && number(IS_TRANSACTION).is_some() => Origin::Transaction,
             REQUEST => Origin::Request,
             TRANSACTION => Origin::Transaction,
-            LOAD_COMMIT => Origin::Load(number(SIZE).map_or(0, |size| size.number())),
+            LOAD_COMMIT | RESTORE => Origin::Load(number(SIZE).map_or(0, |size| size.number())),
             BOOT => Origin::Boot,
             VACUUM if number(FROM).is_none() => Origin::Vacuum,
             _ => return None,

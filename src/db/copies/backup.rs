@@ -2,7 +2,7 @@
 //! `src/store/transfers/backup.rs` uses this module for `/db/backup` and for automatic backups.
 //!
 //! A binary backup is read directly from the pin. For a SQL dump, SQLite opens the pin as a database
-//! (`src/db/files/image/pinned.rs`). For a vacuumed backup, SQLite works on a copy in `tmp/`, which is made as fast as
+//! (`src/db/files/image/still_file.rs`). For a vacuumed backup, SQLite works on a copy in `tmp/`, which is made as fast as
 //! the disk allows. In none of these cases does a slow dump or a slow client block a checkpoint
 //! (`docs/design/hazards.md#h15`).
 
@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 use super::dump::Dump;
 use crate::SqlError;
 use crate::binding::connection::Connection;
-use crate::files::image::pinned;
+use crate::files::image::still_file::StillFile;
 use crate::files::main_file::FORMAT_VERSIONS;
 use crate::files::pin::{COPY_FREE_MIN, FilePin};
 use crate::files::temporary::TemporaryFile;
@@ -188,13 +188,14 @@ impl Spool {
 }
 
 fn dump(pin: &Arc<FilePin>, tables: &[String]) -> io::Result<Box<Dump>> {
-    let connection = pinned::open(pin).map_err(io::Error::other)?;
+    let connection = StillFile::pinned(pin).open().map_err(io::Error::other)?;
     Ok(Box::new(Dump::new(connection, tables).map_err(io::Error::other)?))
 }
 
-/// Copies the pinned file to `path`, and vacuums the copy. Once the file is copied, the pin no longer blocks
-/// checkpoints.
+/// Copies the pinned file to `path`, and vacuums the copy.
 fn vacuumed(pin: &FilePin, disk: &Arc<dyn Disk>, path: PathBuf) -> io::Result<Spool> {
+    // A check may have read the pin before.
+    pin.rewind();
     let mut copy = Spool::create(disk, path)?;
     while copy.size < pin.size {
         check_cancelled()?;

@@ -28,6 +28,7 @@
 //! file can make them fail.
 
 use std::io;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -36,6 +37,8 @@ use rusqlite::ffi;
 use super::database::{Database, Fault};
 use super::frames::{Frames, NOOP, checkpoint};
 use super::main_file::MainFile;
+use super::page_set::PageSet;
+use super::pin::Pins;
 use super::state::{self, Checkpointing, DbState};
 use super::wal;
 use crate::binding::connection::Connection;
@@ -43,7 +46,7 @@ use crate::integrity::checksums::{self, Checksums};
 use crate::past::{Overwrite, RecentPast};
 use crate::reads::read_snapshot::Keeper;
 use crate::semantics::authorizer::Role;
-use rqlite_base::world::{File, Open};
+use rqlite_base::world::{Disk, File, Open};
 
 /// Outcome of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,8 +56,7 @@ pub enum Outcome {
     /// Another connection, which isn't a [read snapshot](crate::reads::read_snapshot), still reads an older state, so
     /// not all frames could be copied. Nothing is lost; try again.
     Busy,
-    /// A pin still reads the main file. Copy its unread part to `tmp/` first ([`super::pin::Pins::spool`]).
-    Pinned,
+
     /// A background checkpoint is running, or has failed.
     Running,
 }
@@ -76,9 +78,7 @@ impl Database {
         if self.is_copying() {
             return Ok(Outcome::Running);
         }
-        if self.pins.any_reads_main_file() {
-            return Ok(Outcome::Pinned);
-        }
+
         self.check_main_file()?;
         let frames = self.checked_frames()?;
         if frames.all_checkpointed() && self.state.checkpointing.is_none() {
@@ -128,14 +128,14 @@ impl Database {
         self.draw_wal_salt()
     }
 
-    /// Begins a background checkpoint; the writer pauses for this call. Returns `None` if there is nothing to copy, if
-    /// a background checkpoint is already running, or if a pin reads the main file.
+    /// Begins a background checkpoint; the writer pauses for this call. Returns `None` if there is nothing to copy, or
+    /// if a background checkpoint is already running.
     ///
     /// `db.state` stays `checkpointing` until [`Database::end_background`]. If the returned value is dropped instead,
     /// the state stays until the next checkpoint.
     pub fn begin_background(&mut self, applied: &[u8]) -> Result<Option<Background>, Fault> {
         let frames = self.checked_frames()?;
-        if self.is_copying() || frames.all_checkpointed() || self.pins.any_reads_main_file() {
+        if self.is_copying() || frames.all_checkpointed() {
             return Ok(None);
         }
         self.check_main_file()?;
@@ -155,7 +155,19 @@ impl Database {
         let past = self.past.clone();
         let failed = self.copy_failed.clone();
         let checksums = self.checksums.clone();
-        Ok(Some(Background { _reader: reader, copier, wal, frames: frames.log, failed, past, overwrite, checksums }))
+        Ok(Some(Background {
+            _reader: reader,
+            copier,
+            wal,
+            frames: frames.log,
+            failed,
+            past,
+            overwrite,
+            checksums,
+            pins: self.pins.clone(),
+            disk: self.world.disk.clone(),
+            temporary: self.paths.temporary(),
+        }))
     }
 
     /// Chooses the id of the next [run](crate::past), in which the recent past saves the pages that copying `frames`
@@ -165,10 +177,21 @@ impl Database {
         self.state.newest_run = id;
         let written =
             self.checksums.as_ref().and_then(|checksums| checksums.pages_in_wal(frames.checkpointed..frames.log));
-        Overwrite { id, generation: self.generation(), written }
+        let (mut pages, page_count) = written.unwrap_or((PageSet::default(), u32::MAX));
+        if let Some((file, checksums)) =
+            self.state.main_file.as_ref().zip(self.checksums.as_deref().map(Checksums::stored))
+        {
+            pages.extend(page_count.saturating_add(1)..=(file.size / u64::from(checksums.page_size)) as u32);
+        }
+        if self.past.is_none() {
+            self.changed.extend(pages.iter());
+        }
+        Overwrite { id, generation: self.generation(), pages }
     }
 
+    /// Saves the old pages for those who still need them.
     fn save(&self, overwrite: &Overwrite) {
+        self.pins.keep(&overwrite.pages, &self.world.disk, &self.paths.temporary());
         if let Some(past) = &self.past {
             past.save(overwrite, &self.writer.connection);
         }
@@ -267,7 +290,6 @@ impl Database {
 
     /// Records that the first `frames` frames of the WAL belong to `applied`. Only then may the main file change.
     fn write_checkpointing(&mut self, applied: Vec<u8>, frames: u64) -> Result<(), Fault> {
-        assert!(!self.pins.any_reads_main_file(), "a checkpoint would change a main file that is pinned");
         assert!(!self.is_copying(), "a checkpoint begins while another one runs");
         let fault = Fault::io("checkpoint");
         let wal = self.open_wal()?;
@@ -393,12 +415,16 @@ pub struct Background {
     past: Option<Arc<RecentPast>>,
     overwrite: Overwrite,
     checksums: Option<Arc<Checksums>>,
+    pins: Pins,
+    disk: Arc<dyn Disk>,
+    temporary: PathBuf,
 }
 
 impl Background {
     /// Copies the frames into the main file, and syncs that file and the WAL, so that little is left to do while the
     /// writer pauses.
     pub fn copy(&self) -> Result<(), Fault> {
+        self.pins.keep(&self.overwrite.pages, &self.disk, &self.temporary);
         if self.past.as_ref().is_some_and(|past| !past.save(&self.overwrite, &self.copier)) {
             // The database was replaced meanwhile.
             return Ok(());

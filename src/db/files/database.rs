@@ -14,13 +14,14 @@ use std::time::Duration;
 use super::frames::checkpoint;
 use super::image::Image;
 use super::main_file::{self, MainFile};
+use super::page_set::PageSet;
 pub use super::paths::Paths;
 use super::pin::{COPY_FREE_MIN, FilePin, Pins};
 use super::state::{DbState, proto};
 use crate::SqlError;
 use crate::binding::connection::Connection;
 pub use crate::binding::fault::Fault;
-use crate::integrity::checksums::{Checksums, Scrub, Scrubbed};
+use crate::integrity::checksums::{ALL_PAGES, Checksums, Scrub, Scrubbed, incoming};
 use crate::integrity::damage::DamageReport;
 use crate::past::present::PresentImage;
 use crate::past::{Describe, RecentPast, Replaced};
@@ -61,7 +62,9 @@ pub struct Database {
     /// Keeps the pages that checkpoints overwrite. `None` for a database that isn't a node's own, such as the temporary
     /// database of a replay.
     pub(crate) past: Option<Arc<RecentPast>>,
-    /// The page checksums. `None` for a database that isn't a node's own.
+    /// The pages that checkpoints have changed. Only a replay collects them.
+    pub(crate) changed: PageSet,
+    /// The page checksums. A node's own database always has them.
     pub(crate) checksums: Option<Arc<Checksums>>,
     /// The checksums of the previous generation, which readers may still open until [`Database::remove_replaced`]. The
     /// flag says whether that generation is free of known damage.
@@ -192,6 +195,16 @@ impl Database {
         &mut self.writer
     }
 
+    /// Returns the pages that the checkpoints of a replay have changed, if they are known.
+    pub fn changed_pages(&self) -> Option<PageSet> {
+        self.checksums.is_some().then(|| self.changed.clone())
+    }
+
+    /// See [`RecentPast::count_changes_from`].
+    pub fn count_changes_from(&self, mark: u64) {
+        self.past.iter().for_each(|past| past.count_changes_from(mark));
+    }
+
     /// Returns the pins on the main file.
     pub fn pins(&self) -> &Pins {
         &self.pins
@@ -231,8 +244,7 @@ impl Database {
         let disk = self.world.disk.clone();
         assert!(staged != self.main_path(), "the database would be replaced by its own file");
         disk.rename(staged, &main).map_err(fault)?;
-        let checksums =
-            self.checksums.is_some().then(|| self.compute_checksums(generation)).transpose().map_err(fault)?;
+        let checksums = self.checksums_of_staged(staged, generation).map_err(fault)?;
         let connection = Connection::open(&main, self.vfs(), Role::Writer).map_err(Fault::of)?;
         let frames = checkpoint(&connection, rusqlite::ffi::SQLITE_CHECKPOINT_TRUNCATE)?;
         assert!(frames.all_checkpointed(), "the new main file is incomplete without its WAL");
@@ -259,6 +271,19 @@ impl Database {
         self.writer = Writer::new(connection);
         self.pins = self.pins.of_next_generation();
         Ok(())
+    }
+
+    /// Returns the checksums for a new generation, whose file was at `staged`. A replay has checksums only if its first
+    /// file came with some, and then keeps them up to date for the node that adopts the result.
+    fn checksums_of_staged(&self, staged: &Path, generation: u64) -> io::Result<Option<Arc<Checksums>>> {
+        let disk = self.disk();
+        if !disk.exists(&incoming::path_of(staged))? {
+            return self.checksums.is_some().then(|| self.compute_checksums(generation)).transpose();
+        }
+        disk.rename(&incoming::path_of(staged), &self.paths.checksums(generation))?;
+        let stored =
+            proto::Checksums { covered_pages: ALL_PAGES, ..without_checksums(disk, &self.paths.main(generation))? };
+        Checksums::open(disk, &self.paths, generation, stored, &self.damage).map(Some)
     }
 
     /// Computes and syncs the checksums for the main file of a new generation. The file was written or checked just

@@ -6,21 +6,22 @@
 //!
 //! ```text
 //!                     ┌─► private file ─┬─► read snapshot   queries and transactions
-//!                     │   (not shared)  └─► pin             SQL dumps, and the check before a backup
+//!                     │   (not shared)  └─► still file      SQL dumps and checks
 //! SQLite ─► the VFS ──┤
 //!                     └─► layer ────────┬─► recent past     time travel and undo
 //!                         (shared)      └─► base backup     the same, from an object store
 //! ```
 //!
-//! These four kinds of images are in `src/db/reads/read_snapshot.rs`, `src/db/files/pin.rs`, `src/db/past`
+//! These four kinds of images are in `src/db/reads/read_snapshot.rs`, [`still_file`], `src/db/past`
 //! and `src/backup/archive/pages`.
 //!
 //! A connection that reads an image never has the main file open, so a checkpoint doesn't have to wait for it. Each
 //! image is responsible for saving the pages that it needs before a checkpoint overwrites them.
 
 pub(crate) mod layer;
-pub(crate) mod pinned;
 pub(crate) mod private_file;
+mod read_ahead;
+pub(crate) mod still_file;
 pub(crate) mod vfs;
 mod written_pages;
 

@@ -131,6 +131,14 @@ pub fn page_size(start: &[u8]) -> usize {
     }
 }
 
+/// Returns the number of pages from a database's header. It is valid only if the change counter is equal to its copy,
+/// which is written together with that number.
+pub(crate) fn page_count(header: &[u8; 100]) -> Option<u32> {
+    let [counter, copy] = COUNTERS;
+    let pages = u32::from_be_bytes(header[28..32].try_into().expect("four bytes"));
+    (header[counter] == header[copy] && pages > 0).then_some(pages)
+}
+
 fn identity(
     disk: &dyn Disk,
     path: &Path,

@@ -39,6 +39,11 @@ impl Paths {
         self.data.join("tmp")
     }
 
+    /// `restoring/`: the database of a recovery, until the cluster has adopted it.
+    pub fn restoring(&self) -> PathBuf {
+        self.data.join("restoring")
+    }
+
     /// `past/`: the recent past.
     pub fn past(&self) -> PathBuf {
         self.data.join("past")

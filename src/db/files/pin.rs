@@ -1,10 +1,11 @@
-//! Pins. A *pin* lets a backup or a Raft snapshot read the main file as it was when the pin was taken, while writes go
-//! on into the WAL.
+//! Pins. A *pin* lets a backup or a Raft snapshot read the main file as it was when the pin was taken, while writes and
+//! checkpoints go on.
 //!
-//! A checkpoint would change the main file, so none may run while a pin reads that file. When a checkpoint is due, the
-//! part that the pin hasn't read yet is copied to `tmp/` as fast as the disk allows, and the pin reads the rest from
-//! this copy. A slow client therefore costs disk space, but never blocks writes. Pins on the same state share one copy.
-//! If disk space is short, idle pins are ended first, which makes their backups fail.
+//! Before a checkpoint overwrites a page that a pin has yet to read, it saves that page in `tmp/`. A slow client
+//! therefore costs disk space for the pages that change meanwhile, and never blocks writes. Pins on the same state share
+//! these pages. If disk space is short, idle pins are ended first, which makes their backups fail.
+
+mod old_pages;
 
 use std::io;
 use std::path::Path;
@@ -15,26 +16,26 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::main_file::MainFile;
-use super::temporary::TemporaryFile;
+use super::main_file::{self, MainFile};
+use super::page_set::PageSet;
 use crate::SqlError;
-use crate::binding::connection::Connection;
-use crate::semantics::authorizer::Role;
+use crate::binding::{connection, fault};
+
+use old_pages::OldPages;
 use rqlite_base::world::disk::FREE_MIN;
 use rqlite_base::world::lanes::check_cancelled;
-use rqlite_base::world::{Disk, File, Open};
+use rqlite_base::world::{Disk, Open};
 
 /// Number of bytes copied at a time.
 const PIECE: usize = 1 << 20;
 
-/// Free disk space in bytes that copies must leave. With less free space, idle pins are ended and nothing is copied.
-/// Writes are refused only at half of this amount, so backups fail before writes do.
+/// Free disk space in bytes that copies of the database, and idle pins, must leave.
 pub(crate) const COPY_FREE_MIN: u64 = 2 * FREE_MIN;
 
-/// If all copies together would take more bytes than this, and more than half of the free space, idle pins are ended.
-const COPIES_BYTES: u64 = 1 << 30;
+/// Free disk space in bytes that all other pins must leave. Backups fail after everything else, but before writes.
+const KEEP_FREE_MIN: u64 = FREE_MIN + FREE_MIN / 4;
 
-/// A pin is idle if nothing was read from it for this long. Only idle pins are ended when disk space is short.
+/// A pin is idle if nothing was read from it for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The error message for backups that are cancelled because the node is stopping.
@@ -44,31 +45,27 @@ const STOPPING: &str = "the node is stopping";
 #[derive(Clone, Default)]
 pub struct Pins {
     open: Arc<Mutex<Vec<Weak<FilePin>>>>,
-    copies: Arc<Copies>,
+    /// The state that the main file has now, if it is pinned.
+    present: Arc<Mutex<Weak<Mutex<State>>>>,
+    node: Arc<AllGenerations>,
 }
 
-/// The copies in `tmp/`, for all generations of the database.
 #[derive(Default)]
-struct Copies {
-    /// Locked while a copy is made.
-    making: Mutex<()>,
-    /// Number of copies made so far; it is a part of their file names.
-    count: AtomicU64,
-    /// Bytes in all existing copies.
-    bytes: AtomicU64,
-    /// Whether the node is stopping.
-    are_closed: AtomicBool,
+struct AllGenerations {
+    /// Number of files with old pages so far; it is a part of their names.
+    files: AtomicU64,
+    is_stopping: AtomicBool,
     /// Number of backups that still run.
     backups: AtomicUsize,
 }
 
 /// A guard that counts as one running backup until it is dropped.
-pub struct RunningBackup(Arc<Copies>);
+pub struct RunningBackup(Arc<AllGenerations>);
 
 impl RunningBackup {
     /// Fails if the node is stopping, so that the backup has to end.
     pub fn check_not_stopping(&self) -> io::Result<()> {
-        if self.0.are_closed.load(Ordering::Acquire) { Err(io::Error::other(STOPPING)) } else { Ok(()) }
+        if self.0.is_stopping.load(Ordering::Acquire) { Err(io::Error::other(STOPPING)) } else { Ok(()) }
     }
 }
 
@@ -78,56 +75,46 @@ impl Drop for RunningBackup {
     }
 }
 
-/// A copy of the main file from the offset `base` on. Its file is removed when the last pin that reads it ends.
-struct Copy {
-    file: Box<dyn File>,
-    base: u64,
-    bytes: u64,
-    copies: Arc<Copies>,
-    _temporary: TemporaryFile,
-}
-
 /// A pin: it keeps the content of the main file readable as it was when the pin was taken.
 pub struct FilePin {
     /// Size of the pinned file in bytes.
     pub size: u64,
+    pub page_size: usize,
     /// The VFS of the disk.
     pub(crate) vfs: String,
-    /// Whether the pin reads the main file. This isn't behind the lock of `state`, which is held while a copy is
-    /// made: the writer reads this flag and must not wait.
-    reads_main_file: AtomicBool,
-    /// When the pin was last read from.
-    read_at: Mutex<Instant>,
-    state: Mutex<PinState>,
+    reader: Mutex<Reader>,
 }
 
-struct PinState {
+struct Reader {
     /// The pin was read up to this offset.
     offset: u64,
     /// Whether the parts that were already read must stay available, because they will be read again.
     keeps_all: bool,
-    backing: Backing,
+    last_read: Instant,
+    /// The error says why the pin was ended. Its backup or snapshot fails, but the node goes on.
+    state: Result<Arc<Mutex<State>>, String>,
 }
 
-enum Backing {
-    MainFile(Box<Connection>),
-    Copy(Arc<Copy>),
-    /// The pin was ended, for this reason. Its backup or snapshot fails, but the node goes on.
-    Ended(String),
+/// A pinned state. A read holds its lock, so no checkpoint can save and overwrite a page in the middle of that read.
+struct State {
+    /// Only used for SQLite's descriptor of the main file.
+    connection: rusqlite::Connection,
+    old: Option<OldPages>,
 }
 
 impl Pins {
-    /// Takes a pin on the file at `path`. The file must be complete without its WAL, and stays unchanged until the next
-    /// checkpoint.
+    /// Takes a pin on the file at `path`, which must be complete without its WAL.
     pub fn take(&self, path: &Path, vfs: &str) -> Result<Arc<FilePin>, SqlError> {
-        let connection = Connection::open(path, vfs, Role::Reader)?;
-        let size = MainFile::of(&connection)
-            .size()
-            .map_err(|error| SqlError::new(rusqlite::ffi::SQLITE_IOERR, error.to_string()))?;
-        let state = PinState { offset: 0, keeps_all: false, backing: Backing::MainFile(Box::new(connection)) };
-        let reads_main_file = AtomicBool::new(true);
-        let read_at = Mutex::new(Instant::now());
-        let pin = Arc::new(FilePin { size, vfs: vfs.into(), reads_main_file, read_at, state: Mutex::new(state) });
+        let connection = connection::open_unread(path, vfs)?;
+        let file = MainFile::of_raw(&connection);
+        let mut header = [0; 100];
+        let size = file.read_padded(&mut header, 0).and_then(|_| file.size());
+        let size = size.map_err(|error| SqlError::new(rusqlite::ffi::SQLITE_IOERR, error.to_string()))?;
+        let mut present = self.present.lock();
+        let state = present.upgrade().unwrap_or_else(|| Arc::new(Mutex::new(State { connection, old: None })));
+        *present = Arc::downgrade(&state);
+        let reader = Mutex::new(Reader { offset: 0, keeps_all: false, last_read: Instant::now(), state: Ok(state) });
+        let pin = Arc::new(FilePin { size, page_size: main_file::page_size(&header), vfs: vfs.into(), reader });
         let mut open = self.open.lock();
         open.retain(|pin| pin.strong_count() > 0);
         open.push(Arc::downgrade(&pin));
@@ -136,23 +123,23 @@ impl Pins {
 
     /// Begins a backup.
     pub fn begin_backup(&self) -> RunningBackup {
-        self.copies.backups.fetch_add(1, Ordering::AcqRel);
-        RunningBackup(self.copies.clone())
+        self.node.backups.fetch_add(1, Ordering::AcqRel);
+        RunningBackup(self.node.clone())
     }
 
     /// Cancels all running and future backups. To be called before [`Pins::end_all`].
     pub fn close(&self) {
-        self.copies.are_closed.store(true, Ordering::Release);
+        self.node.is_stopping.store(true, Ordering::Release);
     }
 
-    /// Ends all pins. Call this on a separate lane, because it blocks while a piece of a copy is being written.
+    /// Ends all pins.
     pub fn end_all(&self) {
-        self.live().iter().for_each(|pin| pin.read_from(Backing::Ended(STOPPING.into())));
+        self.live().iter().for_each(|pin| pin.end(STOPPING));
     }
 
     /// Whether no backup runs.
     pub fn have_no_backups(&self) -> bool {
-        self.copies.backups.load(Ordering::Acquire) == 0
+        self.node.backups.load(Ordering::Acquire) == 0
     }
 
     /// Whether there are no pins.
@@ -160,99 +147,72 @@ impl Pins {
         self.live().is_empty()
     }
 
-    /// Whether a pin reads the main file, so that no checkpoint may run.
-    pub fn any_reads_main_file(&self) -> bool {
-        self.live().iter().any(|pin| pin.reads_main_file.load(Ordering::Acquire))
-    }
-
-    /// Returns the largest number of bytes that any pin still has to read from the main file. Call this on a separate
-    /// lane, because it blocks while a copy is being made.
-    pub fn unread(&self) -> u64 {
-        let reads = |pin: &Arc<FilePin>| pin.reads_main_file.load(Ordering::Acquire);
-        self.live().iter().filter(|pin| reads(pin)).map(|pin| pin.size - pin.offset()).max().unwrap_or(0)
-    }
-
-    /// Copies what the pins haven't read yet to `directory`, so that none of them reads the main file any more.
-    pub fn spool(&self, disk: &Arc<dyn Disk>, directory: &Path) {
-        let _making = self.copies.making.lock();
-        loop {
-            let mut waiting = self.live();
-            waiting.retain(|pin| pin.reads_main_file.load(Ordering::Acquire));
-            // All these pins read the same state, because no checkpoint has run since they were taken.
-            let Some((base, first)) = waiting.iter().map(|pin| (pin.offset(), pin)).min_by_key(|(base, _)| *base)
-            else {
-                return;
-            };
-            let need = first.size - base;
-            if self.is_space_short(disk, directory, need) && self.end_longest_idle() {
-                continue;
-            }
-            let name = format!("lease-{}", self.copies.count.fetch_add(1, Ordering::Relaxed));
-            match self.copy(first, base, disk, &directory.join(name)) {
-                Ok(copy) => {
-                    let copy = Arc::new(copy);
-                    waiting.iter().for_each(|pin| pin.read_from(Backing::Copy(copy.clone())));
-                }
-                // Only the pin that needs the largest copy is ended. The other pins may need a smaller copy, so the
-                // loop tries again for them.
-                Err(error) => first.read_from(Backing::Ended(format!("cannot copy the rest of the backup: {error}"))),
+    /// Saves in `directory` those of the `pages` that pins still need, before a checkpoint changes them. A pin whose
+    /// pages can't be saved is ended.
+    pub(crate) fn keep(&self, pages: &PageSet, disk: &Arc<dyn Disk>, directory: &Path) {
+        if pages.is_empty() {
+            return;
+        }
+        *self.present.lock() = Weak::new();
+        for pin in self.live() {
+            if let Err(error) = self.keep_for(&pin, pages, disk, directory) {
+                pin.end(&format!("cannot keep the pages that have changed during the backup: {error}"));
+                // The failure is the pin's, and not the checkpoint's.
+                fault::clear();
             }
         }
     }
 
-    /// Ends idle pins for as long as the existing copies leave too little free disk space.
-    pub fn free_disk_space(&self, disk: &Arc<dyn Disk>, directory: &Path) {
-        let _making = self.copies.making.lock();
-        while self.is_space_short(disk, directory, 0) && self.end_longest_idle() {}
+    fn keep_for(&self, pin: &FilePin, pages: &PageSet, disk: &Arc<dyn Disk>, directory: &Path) -> io::Result<()> {
+        let page_size = pin.page_size as u64;
+        let page_count = (pin.size / page_size) as u32;
+        let needed = (pin.first_needed() / page_size) as u32 + 1..=page_count;
+        let mut page = vec![0; pin.page_size];
+        for (at, number) in pages.iter().filter(|number| needed.contains(number)).enumerate() {
+            if (at * page.len()).is_multiple_of(PIECE) {
+                self.free_disk_space(disk, directory);
+                if disk.free_space(directory)? < KEEP_FREE_MIN {
+                    return Err(io::ErrorKind::StorageFull.into());
+                }
+            }
+            let state = pin.state()?;
+            let State { connection, old } = &mut *state.lock();
+            let old = match old {
+                Some(old) => old,
+                None => {
+                    let name = format!("lease-{}", self.node.files.fetch_add(1, Ordering::Relaxed));
+                    old.insert(OldPages::create(disk, directory.join(name), page_count)?)
+                }
+            };
+            if !old.pages.contains(number) {
+                MainFile::of_raw(connection).read_at(&mut page, u64::from(number - 1) * page_size)?;
+                old.add(number, &page)?;
+            }
+        }
+        Ok(())
     }
 
-    fn is_space_short(&self, disk: &Arc<dyn Disk>, directory: &Path, need: u64) -> bool {
-        // If the free space is unknown, try to write.
-        let free = disk.free_space(directory).unwrap_or(u64::MAX);
-        free < need + COPY_FREE_MIN || self.copies.bytes.load(Ordering::Relaxed) + need > COPIES_BYTES.max(free / 2)
+    /// Ends idle pins for as long as the disk has too little free space.
+    pub fn free_disk_space(&self, disk: &Arc<dyn Disk>, directory: &Path) {
+        while disk.free_space(directory).is_ok_and(|free| free < COPY_FREE_MIN) && self.end_longest_idle() {}
     }
 
     /// Ends the pin that has been idle for longest. Returns false if none is idle.
     fn end_longest_idle(&self) -> bool {
         let live = self.live();
-        let idle = live.iter().filter(|pin| !pin.is_over()).map(|pin| (pin.idle_for(), pin));
+        let unread = live.iter().filter(|pin| pin.first_needed() < pin.size && pin.end_reason().is_none());
+        let idle = unread.map(|pin| (pin.reader.lock().last_read.elapsed(), pin));
         let Some((idle, pin)) = idle.max_by_key(|(idle, _)| *idle).filter(|(idle, _)| *idle >= IDLE_TIMEOUT) else {
             return false;
         };
         tracing::warn!("disk space is short: ended a backup whose client has read nothing for {idle:.0?}");
-        pin.read_from(Backing::Ended("disk space is short, and the backup's client has stopped reading".into()));
+        pin.end("disk space is short, and the backup's client has stopped reading");
         true
     }
 
-    /// Copies the pinned file from offset `base` on. Only reads from this pin wait meanwhile.
-    fn copy(&self, pin: &FilePin, base: u64, disk: &Arc<dyn Disk>, path: &Path) -> io::Result<Copy> {
-        let state = pin.state.lock();
-        let temporary = TemporaryFile::new(disk.clone(), path.to_path_buf());
-        let file = disk.open(path, Open::Create)?;
-        let mut copy = Copy { file, base, bytes: 0, copies: self.copies.clone(), _temporary: temporary };
-        let mut buffer = vec![0; PIECE];
-        while base + copy.bytes < pin.size {
-            if self.copies.are_closed.load(Ordering::Acquire) {
-                return Err(io::Error::other(STOPPING));
-            }
-            // The copy fails early, so that the remaining space is left for writes.
-            if disk.free_space(path)? < COPY_FREE_MIN {
-                return Err(io::ErrorKind::StorageFull.into());
-            }
-            let length = PIECE.min((pin.size - base - copy.bytes) as usize);
-            state.read_at(&mut buffer[..length], base + copy.bytes)?;
-            copy.file.write_at(&buffer[..length], copy.bytes)?;
-            copy.file.begin_write(copy.bytes, length as u64);
-            copy.bytes += length as u64;
-            self.copies.bytes.fetch_add(length as u64, Ordering::Relaxed);
-        }
-        Ok(copy)
-    }
-
-    /// Returns an empty list of pins for the next generation of the database. Pins on the old file don't block the
-    /// checkpoints of the new file.
+    /// Returns an empty list of pins for the next generation of the database.
     pub(crate) fn of_next_generation(&self) -> Self {
-        Self { open: Arc::default(), copies: self.copies.clone() }
+        Self { node: self.node.clone(), ..Self::default() }
     }
 
     fn live(&self) -> Vec<Arc<FilePin>> {
@@ -263,26 +223,22 @@ impl Pins {
 impl FilePin {
     /// Reads the next bytes, at most `max`. The result is empty at the end of the file. To be called on a lane.
     pub fn read(&self, max: usize) -> io::Result<Vec<u8>> {
-        let mut state = self.state.lock();
-        let length = max.min((self.size - state.offset) as usize);
-        let mut buffer = vec![0; length];
-        self.assert_held(&state, length);
-        state.read_at(&mut buffer, state.offset)?;
-        state.offset += length as u64;
-        *self.read_at.lock() = Instant::now();
-        if self.is_read(&state) {
-            self.reads_main_file.store(false, Ordering::Release);
-        }
-        self.assert_consistent(&state);
-        Ok(buffer)
+        let offset = self.reader.lock().offset;
+        let mut buffer = vec![0; max.min((self.size - offset) as usize)];
+        self.read_at(&mut buffer, offset).map(|()| buffer)
     }
 
-    /// Skips the bytes before `offset`. The pin must not have been read beyond `offset` yet.
-    pub fn skip_to(&self, offset: u64) {
-        let mut state = self.state.lock();
-        assert!(state.offset <= offset, "a pin is read backwards");
-        state.offset = offset;
-        self.assert_consistent(&state);
+    /// Fills `buffer` with the bytes from `offset` on. Everything up to their end then counts as read, unless the pin
+    /// is [read in any order](FilePin::read_in_any_order).
+    pub fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
+        assert!(self.first_needed() <= offset, "a pin is read backwards, where it keeps no pages");
+        self.state()?.lock().read_at(buffer, offset, self.page_size as u64)?;
+        // If the pin was ended meanwhile, a checkpoint may have changed these bytes.
+        self.state()?;
+        let mut reader = self.reader.lock();
+        reader.offset = offset + buffer.len() as u64;
+        reader.last_read = Instant::now();
+        Ok(())
     }
 
     /// Reads all bytes into a new file at `path`. To be called on a lane.
@@ -303,110 +259,67 @@ impl FilePin {
         }
     }
 
-    /// Keeps the whole file available until the pin ends, for [`FilePin::read_at`] or [`FilePin::rewind`]. To be called
-    /// before the first read.
+    /// Keeps the whole file available until the pin ends or is [rewound](FilePin::rewind), and goes to its beginning.
     pub(crate) fn read_in_any_order(&self) {
-        self.state.lock().keeps_all = true;
+        self.restart(true);
     }
 
-    /// Fills `buffer` with the bytes from `offset` on. [`FilePin::read_in_any_order`] has to come first.
-    pub(crate) fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let state = self.state.lock();
-        assert!(state.keeps_all, "a pin is read out of order, but its copy may lack the beginning");
-        self.assert_held(&state, buffer.len());
-        state.read_at(buffer, offset)?;
-        *self.read_at.lock() = Instant::now();
-        Ok(())
+    /// Restarts at the beginning for the last pass. The parts that this pass has read aren't kept.
+    pub(crate) fn rewind(&self) {
+        self.restart(false);
+    }
+
+    fn restart(&self, keeps_all: bool) {
+        assert_eq!(self.first_needed(), 0, "a pin is read again, but hasn't kept its beginning");
+        let mut reader = self.reader.lock();
+        reader.offset = 0;
+        reader.keeps_all = keeps_all;
     }
 
     /// Returns why the pin was ended, if it was.
     pub(crate) fn end_reason(&self) -> Option<io::Error> {
-        match &self.state.lock().backing {
-            Backing::Ended(why) => Some(io::Error::other(why.clone())),
-            Backing::MainFile(_) | Backing::Copy(_) => None,
-        }
+        self.state().err()
     }
 
-    /// Restarts at the beginning for the second and last pass. The parts that this pass has read aren't kept.
-    pub(crate) fn rewind(&self) {
-        let mut state = self.state.lock();
-        state.offset = 0;
-        state.keeps_all = false;
-        self.assert_consistent(&state);
+    fn state(&self) -> io::Result<Arc<Mutex<State>>> {
+        self.reader.lock().state.clone().map_err(io::Error::other)
     }
 
-    /// Makes the pin read from `backing` instead of the main file.
-    fn read_from(&self, backing: Backing) {
-        let mut state = self.state.lock();
-        if matches!(state.backing, Backing::MainFile(_)) || matches!(backing, Backing::Ended(_)) {
-            state.backing = backing;
-        }
-        self.reads_main_file.store(false, Ordering::Release);
-        self.assert_consistent(&state);
-    }
-
-    /// Asserts the invariants between the fields. If they were violated, a checkpoint could change the file that the
-    /// pin reads, or the pin would need bytes that its copy lacks.
-    fn assert_consistent(&self, state: &PinState) {
-        assert!(state.offset <= self.size, "more was read from a pin than there is");
-        match &state.backing {
-            Backing::MainFile(_) => {}
-            backing => {
-                assert!(
-                    !self.reads_main_file.load(Ordering::Acquire),
-                    "a pin has its own copy, but holds up checkpoints"
-                );
-                let base = if let Backing::Copy(copy) = backing { copy.base } else { 0 };
-                let needed = if state.keeps_all { 0 } else { state.offset };
-                assert!(base <= needed, "the copy of a pin begins at {base}, but {needed} comes next");
-            }
-        }
-    }
-
-    /// Checks that no checkpoint can have changed the `length` bytes that are read next.
-    fn assert_held(&self, state: &PinState, length: usize) {
-        if length > 0 && matches!(state.backing, Backing::MainFile(_)) {
-            let is_held = self.reads_main_file.load(Ordering::Acquire);
-            assert!(is_held, "a pin reads the main file after it has let checkpoints go on");
+    fn end(&self, why: &str) {
+        // The state's files are closed only after the lock is released.
+        if let Ok(_state) = self.state() {
+            self.reader.lock().state = Err(why.into());
         }
     }
 
     /// Returns the offset before which nothing will be read any more.
-    fn offset(&self) -> u64 {
-        let state = self.state.lock();
-        if state.keeps_all { 0 } else { state.offset }
-    }
-
-    fn is_read(&self, state: &PinState) -> bool {
-        state.offset == self.size && !state.keeps_all
-    }
-
-    /// Whether nothing more will be read from the pin.
-    fn is_over(&self) -> bool {
-        let state = self.state.lock();
-        self.is_read(&state) || matches!(state.backing, Backing::Ended(_))
-    }
-
-    fn idle_for(&self) -> Duration {
-        self.read_at.lock().elapsed()
+    pub fn first_needed(&self) -> u64 {
+        let reader = self.reader.lock();
+        if reader.keeps_all { 0 } else { reader.offset }
     }
 }
 
-impl PinState {
-    fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        match &self.backing {
-            Backing::MainFile(connection) => MainFile::of(connection).read_at(buffer, offset),
-            Backing::Copy(copy) => match copy.file.read_at(buffer, offset - copy.base)? {
-                read if read < buffer.len() => Err(io::ErrorKind::UnexpectedEof.into()),
-                _ => Ok(()),
-            },
-            Backing::Ended(why) => Err(io::Error::other(why.clone())),
+impl State {
+    fn read_at(&self, mut buffer: &mut [u8], mut offset: u64, page_size: u64) -> io::Result<()> {
+        let file = MainFile::of_raw(&self.connection);
+        let Some(old) = &self.old else { return file.read_at(buffer, offset) };
+        let mut page = vec![0; page_size as usize];
+        let end = offset + buffer.len() as u64;
+        let last = end.div_ceil(page_size) as u32;
+        while offset < end {
+            let number = (offset / page_size) as u32 + 1;
+            // A part is either within one old page, or is all that comes before the next one.
+            let next_old = (number..=last).find(|number| old.pages.contains(*number));
+            let part_end = next_old.map_or(end, |next| end.min(u64::from(number.max(next - 1)) * page_size));
+            let part = buffer.split_off_mut(..(part_end - offset) as usize).expect("it ends within the buffer");
+            if next_old == Some(number) {
+                old.read(number, &mut page)?;
+                part.copy_from_slice(&page[(offset % page_size) as usize..][..part.len()]);
+            } else {
+                file.read_at(part, offset)?;
+            }
+            offset = part_end;
         }
-    }
-}
-
-impl Drop for Copy {
-    fn drop(&mut self) {
-        self.copies.bytes.fetch_sub(self.bytes, Ordering::Relaxed);
+        Ok(())
     }
 }

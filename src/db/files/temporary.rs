@@ -15,7 +15,8 @@ const NUMBERED: &[&str] = &["kept", "lease", "load", "overlay", "result", "space
 /// Whether a node creates files with this name in `tmp/`. If so, the file may be removed. The simulated disk accepts no
 /// other names there.
 pub fn is_temporary(name: &str) -> bool {
-    let name = ["-wal", "-shm", "-journal"].iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name);
+    let name =
+        ["-wal", "-shm", "-journal", "-sums"].iter().find_map(|suffix| name.strip_suffix(suffix)).unwrap_or(name);
     let Some((kind, number)) = name.split_once('-') else { return false };
     let is_hexadecimal = number.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
     let is_decimal = number.bytes().all(|byte| byte.is_ascii_digit());
@@ -23,7 +24,7 @@ pub fn is_temporary(name: &str) -> bool {
         || NUMBERED.contains(&kind) && !number.is_empty() && is_decimal
 }
 
-/// A temporary file, with the WAL or journal that SQLite may leave next to it. They are removed on drop, unless the
+/// A temporary file, with the WAL, journal or checksums that may lie next to it. They are removed on drop, unless the
 /// file was renamed.
 pub struct TemporaryFile {
     disk: Arc<dyn Disk>,
@@ -46,7 +47,7 @@ impl Drop for TemporaryFile {
     fn drop(&mut self) {
         // A file that can't be removed now is removed at the next start.
         let _ = self.disk.remove(&self.path);
-        for suffix in ["-wal", "-journal"] {
+        for suffix in ["-wal", "-journal", "-sums"] {
             let mut sibling = self.path.clone().into_os_string();
             sibling.push(suffix);
             let _ = self.disk.remove(Path::new(&sibling));

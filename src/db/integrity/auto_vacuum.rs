@@ -13,8 +13,8 @@ use std::error::Error;
 
 use rusqlite::Connection;
 
+use crate::files::image::still_file::StillFile;
 use crate::files::main_file;
-use rqlite_base::world::File;
 
 /// An entry of a pointer map for a page that is the root of a table or an index, so that nothing refers to it.
 const ROOT: [u8; 5] = [1, 0, 0, 0, 0];
@@ -29,7 +29,7 @@ struct Maps {
 }
 
 /// Checks the file that `connection` has open. `integrity_check` must have succeeded.
-pub(crate) fn is_sound(file: &dyn File, connection: &Connection) -> Result<bool, Box<dyn Error>> {
+pub(crate) fn is_sound(file: &StillFile, connection: &Connection) -> Result<bool, Box<dyn Error>> {
     let mut header = [0; 100];
     file.read_at(&mut header, 0)?;
     let last_root = u32::from_be_bytes(header[52..56].try_into().expect("four bytes"));

@@ -17,22 +17,23 @@ use std::ffi::CStr;
 use std::path::Path;
 use std::sync::Arc;
 
-pub use parts::check_on_lanes;
+pub use parts::{check_on_lanes, check_pin};
 pub use rebuild::rebuild;
 use rusqlite::config::DbConfig;
 use rusqlite::scans::Item;
 use rusqlite::{Connection as Raw, OpenFlags, ffi};
 pub(crate) use structure::run_check;
 
+use super::checksums::incoming;
 use crate::SqlError;
 use crate::binding::connection::Connection;
 use crate::binding::fault;
-use crate::files::image::pinned;
+use crate::files::image::still_file::StillFile;
 use crate::files::main_file;
 use crate::files::pin::FilePin;
 use crate::semantics::authorizer::Role;
 use crate::semantics::text_functions;
-use rqlite_base::world::{Disk, File};
+use rqlite_base::world::Disk;
 
 /// The beginning of every SQLite file. rqlite checks only these 13 bytes.
 pub const MAGIC: &[u8; 13] = b"SQLite format";
@@ -94,19 +95,24 @@ pub fn check(disk: &dyn Disk, path: &Path) -> Result<(), CheckError> {
 /// Returns SQLite's first message about damaged pages in the pinned file, if there is one. This takes much less time
 /// than [`check`].
 pub fn destroyed_in_pin(pin: &Arc<FilePin>) -> Option<String> {
-    destroyed(pinned::open(pin))
+    destroyed(StillFile::pinned(pin).open())
 }
 
 /// Like [`destroyed_in_pin`], for the file at `path`.
 pub fn destroyed_in_file(disk: &dyn Disk, path: &Path) -> Option<String> {
-    destroyed(Connection::open(path, disk.sqlite_vfs(), Role::Internal))
+    destroyed(StillFile::at(disk, path).ok()?.open())
 }
 
 fn destroyed(connection: Result<Connection, SqlError>) -> Option<String> {
+    fault::clear();
     let first = connection.and_then(|connection| {
         // SQLite reports damaged pages before any other problem, so the first message is enough.
         Ok(connection.raw.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0))?)
     });
+    // SQLite complains about a page that can't be read as about a damaged one.
+    if fault::take().is_some() {
+        return None;
+    }
     match first {
         Ok(complaint) => complaint.strip_prefix(ABOUT_PAGES).map(one_line),
         // Other errors are ignored here. The code that reads the file next will get them too.
@@ -171,7 +177,7 @@ pub fn prepare(disk: &dyn Disk, path: &Path) -> Result<(), SqlError> {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     });
-    removed.map_err(failed)
+    removed.and_then(|()| incoming::seal(disk, path)).map_err(failed)
 }
 
 /// Runs `PRAGMA quick_check` on a database that isn't open.
@@ -190,10 +196,12 @@ fn failed(error: impl ToString) -> SqlError {
 
 /// Checks the header and the size of the file. SQLite would detect errors in these only later, or would repair them
 /// silently.
-fn check_header(file: &dyn File) -> Result<(), CheckError> {
+fn check_header(file: &StillFile) -> Result<(), CheckError> {
     let invalid = |why: String| Err(CheckError::Invalid(why));
     let mut header = [0; 100];
-    if file.read_at(&mut header, 0).map_err(unreadable)? < header.len() {
+    let size = file.size;
+    file.read_at(&mut header, 0).map_err(unreadable)?;
+    if size < header.len() as u64 {
         return invalid("file is shorter than a database header".into());
     }
     if &header[..16] != b"SQLite format 3\0" {
@@ -208,15 +216,11 @@ fn check_header(file: &dyn File) -> Result<(), CheckError> {
     if version > 2 {
         return invalid(format!("file can only be written by a newer SQLite (its write version is {version})"));
     }
-    let number = |at: usize| u32::from_be_bytes(header[at..at + 4].try_into().expect("four bytes"));
-    let size = file.len().map_err(unreadable)?;
-    let pages = number(28) as u64;
-    // The page count in the header is valid only if the change counter (at 24) is equal to its copy (at 92), which is
-    // written together with the page count.
-    if number(24) == number(92) && pages > 0 && size < pages * page_size as u64 {
+    let pages = u64::from(main_file::page_count(&header).unwrap_or(0));
+    if size < pages * page_size as u64 {
         return invalid(format!("file is truncated: it has {size} bytes instead of {}", pages * page_size as u64));
     }
-    if size % page_size as u64 != 0 {
+    if !size.is_multiple_of(page_size as u64) {
         return invalid(format!("file size {size} is not a multiple of the page size {page_size}"));
     }
     Ok(())
@@ -234,7 +238,7 @@ fn watch_faults<T>(work: impl FnOnce() -> Result<T, Defect>) -> Result<T, CheckE
 }
 
 fn open_untrusted(path: &Path, vfs: &str) -> Result<Raw, SqlError> {
-    // A file in WAL mode needs a WAL index even for reads, so the file is opened as writable. Nothing writes to it.
+    // SQLite ignores the CHECK constraints of a read-only file, so the file is opened as writable. Nothing writes to it.
     let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
     let connection = Raw::open_with_flags_and_vfs(path, flags, vfs)?;
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;

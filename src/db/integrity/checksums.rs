@@ -12,9 +12,11 @@
 //!   both again.
 //! - [`frames`] keeps the checksums of the WAL in memory only. Startup either discards the WAL, or verifies it by
 //!   SQLite's own frame checksums.
+//! - [`incoming`] computes the checksums of a file that is to become the main file.
 //! - [`scrub`] reads and verifies the whole main file.
 
 mod frames;
+pub mod incoming;
 mod scrub;
 mod table;
 pub mod vfs;

@@ -17,11 +17,13 @@ use rqlite_base::world::{Disk, File, Open, Stat, World};
 pub struct DatabaseFile {
     pub path: PathBuf,
     pub(super) layer: Option<Arc<Layer>>,
+    /// The pages that a replay has changed in a downloaded file, if they are known.
+    pub replayed: Option<Arc<PageSet>>,
 }
 
 impl From<PathBuf> for DatabaseFile {
     fn from(path: PathBuf) -> Self {
-        Self { path, layer: None }
+        Self { path, layer: None, replayed: None }
     }
 }
 
@@ -35,7 +37,7 @@ impl DatabaseFile {
     /// Creates a layer over `image` at `path`. SQLite has to open it in the world that [`DatabaseFile::world`] returns.
     pub fn over(image: Arc<dyn Image>, disk: &dyn Disk, path: PathBuf) -> io::Result<Self> {
         disk.open(&path, Open::CreateNew)?.set_len(u64::from(image.page_count()) * image.page_size() as u64)?;
-        Ok(Self { path: PathBuf::new(), layer: Some(Arc::new(Layer::new(image))) }.at(disk, path))
+        Ok(Self { path: PathBuf::new(), layer: Some(Arc::new(Layer::new(image))), replayed: None }.at(disk, path))
     }
 
     /// Creates a second layer over the same image. Nothing may have been written to this layer, because its own pages
@@ -50,7 +52,11 @@ impl DatabaseFile {
         if let Some(layer) = &self.layer {
             vfs::announce_layer(disk.sqlite_vfs(), &path, layer);
         }
-        Self { path, layer: self.layer.clone() }
+        Self { path, ..self.clone() }
+    }
+
+    pub fn after_replay(self, changed: Option<PageSet>) -> Self {
+        Self { replayed: changed.map(Arc::new), ..self }
     }
 
     /// Whether the file on the disk is only a layer.

@@ -74,8 +74,8 @@ pub(crate) struct Overwrite {
     /// Id of its run.
     pub id: u64,
     pub generation: u64,
-    /// The pages that the round writes, and the file's page count afterwards. `None`: it writes nothing.
-    pub written: Option<(PageSet, u32)>,
+    /// The pages that the round writes, or cuts off the end of the file.
+    pub pages: PageSet,
 }
 
 /// The files of a database that the next generation has replaced.
@@ -213,14 +213,11 @@ impl RecentPast {
     fn plan(&self, overwrite: &Overwrite) -> io::Result<Run> {
         let mut state = self.state.lock();
         let mut run = self.head(&state, overwrite.id)?;
-        if let Some((mut pages, page_count)) = overwrite.written.clone() {
-            // If the checkpoint truncates the file, the pages that it cuts off have to be saved too.
-            pages.extend(page_count.saturating_add(1)..=run.page_count);
-            if let Some(changed) = &mut state.changed {
-                changed.extend(pages.iter());
-            }
-            run.pages = pages.iter().filter(|page| *page <= run.page_count && state.saved.insert(*page)).collect();
+        if let Some(changed) = &mut state.changed {
+            changed.extend(overwrite.pages.iter());
         }
+        run.pages =
+            overwrite.pages.iter().filter(|page| *page <= run.page_count && state.saved.insert(*page)).collect();
         Ok(run)
     }
 
@@ -356,8 +353,15 @@ impl RecentPast {
     pub fn take_changes(&self) -> Changes {
         let mut state = self.state.lock();
         let since = state.changes_taken;
-        state.changes_taken += 1;
-        Changes { since, until: since + 1, pages: state.changed.replace(PageSet::default()) }
+        state.changes_taken = self.draw_id();
+        Changes { since, until: state.changes_taken, pages: state.changed.replace(PageSet::default()) }
+    }
+
+    /// Begins to collect changes. The next [`RecentPast::take_changes`] returns them with `mark` as their `since`.
+    pub(crate) fn count_changes_from(&self, mark: u64) {
+        let mut state = self.state.lock();
+        state.changes_taken = mark;
+        state.changed = Some(PageSet::default());
     }
 
     /// Moves the log segment at `path`, which has these `entries` and is being purged, into the recent past. Returns

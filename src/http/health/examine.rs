@@ -11,6 +11,7 @@ use crate::state::Api;
 use rqlite_backup::backups::{AutoBackups, Upkeep};
 use rqlite_base::go;
 use rqlite_base::go::bytes::friendly;
+use rqlite_base::world::disk::FREE_MIN;
 use rqlite_db::database::Paths;
 use rqlite_store::Store;
 use rqlite_store::members::Lag;
@@ -58,6 +59,13 @@ pub(super) fn examine(api: &Api, memory: &mut Memory, has_stepped_down: bool) ->
     if let Some(store) = api.store() {
         found.extend(service(store, memory, blocker, has_stepped_down));
         found.extend(damage(api, store));
+        found.extend(store.schedule().last(Duty::RecoveryCheck).findings.first().map(|why| {
+let text = format!(
+                "the database is damaged, as it was in the backup that this cluster was recovered from: {why}. Restore an \
+                 earlier state, or run REINDEX if only an index is named"
+);
+Problem::new(&kind::DAMAGED, text).about(Subject::Duty(Duty::RecoveryCheck.name()))
+}));
         found.extend(memory.is_unreadable.then(|| {
             let lines = "[+]leader ok\n[+]store ok\n[+]db not ok: (the database can't be opened, [])";
             Problem::new(&kind::UNREADABLE, "the database can't be opened for reads").refusing(lines)
@@ -70,10 +78,7 @@ pub(super) fn examine(api: &Api, memory: &mut Memory, has_stepped_down: bool) ->
         found.extend(cluster(store, memory));
         found.extend(slow_disk(api, store));
         found.extend(slow_links(api, store));
-        found.extend(store.free_space().bytes().ok().filter(|free| *free < DISK_FREE_MIN).map(|free| {
-            let directory = api.config.data_dir.display();
-            Problem::new(&kind::DISK_LOW, format!("the disk of {directory} has only {} free", friendly(free)))
-        }));
+        found.extend(low_disk(api, store));
         if store.is_leader() {
             found.extend(backups(api.backups().as_deref()));
             found.extend(overdue_duties(store));
@@ -140,7 +145,7 @@ fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_step
         };
         return Some(Problem::new(&kind::NO_LEADER, text).refusing(NO_LEADER));
     };
-    let is_outvoted = match memory.called.as_ref().filter(|(id, _)| *id == leader.id) {
+    let (is_outvoted, recovery) = match memory.called.as_ref().filter(|(id, _)| *id == leader.id) {
         Some((id, Err(error))) => {
             let text = format!("this node can't call its leader, node {id}, so it can't forward requests: {error}");
             let lines = format!("[+]leader not contactable: {error}");
@@ -152,9 +157,14 @@ fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_step
             let text = format!("the leader, node {id}, has lost its quorum, and no other one is known");
             return Some(Problem::new(&kind::NO_LEADER, text).refusing(NO_LEADER));
         }
-        Some((_, Ok(answer))) => answer.is_outvoted,
-        None => false,
+        Some((_, Ok(answer))) => (answer.is_outvoted, answer.recovery.clone()),
+        None => (false, store.consistency().recovery_progress()),
     };
+    if let Some(progress) = recovery.filter(|_| !store.consistency().was_written()) {
+        let text = format!("the backup of -auto-restore is being restored: {progress}");
+        let lines = format!("{NOT_READY}: {text}");
+        return Some(Problem::new(&kind::STARTING, text).about(Subject::Wait(Wait::Backup)).refusing(lines));
+    }
     // A node whose SQLite fingerprint the cluster doesn't require yet forwards all requests to the leader, and so
     // counts as ready. While the cluster switches fingerprints, no node can serve the requests. The node then reports
     // that it isn't ready, so that a rolling upgrade waits: at that time only the old nodes have the database.
@@ -163,8 +173,6 @@ fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_step
         return None;
     } else if store.members().is_recovering() {
         (Wait::Peers, "the recovery from peers.json needs all of its nodes")
-    } else if store.consistency().awaits_backup() {
-        (Wait::Backup, "the backup of -auto-restore is being restored")
     } else if is_outvoted && !store.applies_all_entries() || store.awaits_database() && !is_forwarding {
         (Wait::Database, "the cluster changes its SQLite, and this node waits for the database")
     } else if !store.is_ready() && !is_forwarding {
@@ -268,6 +276,28 @@ fn repair(api: &Api, store: &Store, memory: &mut Memory) -> Option<Problem> {
         _ => return None,
     };
     Some(Problem::new(&kind::REPAIRED, text).about(Subject::Repair(repairs)))
+}
+
+fn low_disk(api: &Api, store: &Store) -> Option<Problem> {
+    let free = store.free_space().bytes().ok()?;
+    let vacuums = api.backups().is_some_and(|backups| backups.job.settings.vacuum);
+    let (need, purpose) = space_needed(store.free_space().database_bytes(), vacuums, store.members().list().len() > 1);
+    let mut text = format!("the disk of {} has only {} free", api.config.data_dir.display(), friendly(free));
+    if free < need {
+        text += &format!(", and {purpose} needs about {}", friendly(need));
+    }
+    (free < need.max(DISK_FREE_MIN)).then(|| Problem::new(&kind::DISK_LOW, text))
+}
+
+/// Returns the most free space that a node with a database of `size` bytes may need, and for what. It includes a tenth
+/// of the database for the pages that change meanwhile.
+fn space_needed(size: u64, vacuums: bool, has_others: bool) -> (u64, &'static str) {
+    let (copies, purpose) = match (vacuums, has_others) {
+        (true, _) => (3, "a backup with \"vacuum\""),
+        (false, true) => (1, "a repair with the database of another node"),
+        (false, false) => (0, "a backup under writes"),
+    };
+    (copies * size + size / 10 + 2 * FREE_MIN, purpose)
 }
 
 /// Reports a disk that is too slow for Raft's timeouts. In an election, a node needs two fsyncs within one heartbeat

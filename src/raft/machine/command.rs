@@ -4,6 +4,7 @@ use super::{Machine, Refusal, Response};
 use crate::applied::{Applied, FULL_BACKUP};
 use crate::attestation;
 use crate::load::{Load, Spool};
+use crate::restoring::AttemptFiles;
 use crate::runs::{self, Runs};
 use crate::types::LogId;
 use rqlite_base::format_version::LATEST;
@@ -11,7 +12,7 @@ use rqlite_base::sql::{Class, classify};
 use rqlite_base::world::{Event, Open};
 use rqlite_db::command::{
     Boot, Command, Execute, Inspect, Kind, Limits, LoadBegin, LoadChunk, LoadCommit, LoadContent, Outline, Recompute,
-    Settings, Vacuum,
+    Restore, Settings, Vacuum,
 };
 use rqlite_db::database::{Fault, Replacement};
 use rqlite_db::entry;
@@ -50,7 +51,7 @@ impl Machine {
         if !can_share && !self.database.writer().commit_shared()? {
             return Ok(None);
         }
-        if matches!(kind, Some(Kind::Boot(_)))
+        if matches!(kind, Some(Kind::Boot(_) | Kind::Restore(_)))
             || matches!(kind, Some(Kind::LoadCommit(_))) && self.is_loading_database()
         {
             self.outcomes.lock().note_deletions(log_id.index, TableSet::ALL);
@@ -98,6 +99,7 @@ impl Machine {
                 Ok(load) => self.adopt(log_id, load, commit, write),
             },
             Some(Kind::Boot(boot)) => self.boot(log_id, &boot, write),
+            Some(Kind::Restore(restore)) => self.restore(log_id, restore),
             Some(Kind::LoadAbort(abort)) => {
                 if self.open_load() != Some(abort.load_id) {
                     Ok(Response::Refused(Refusal::NoSuchLoad))
@@ -409,6 +411,34 @@ impl Machine {
         };
         self.replace(spool.file.path(), applied, Replacement::Entry)?;
         Ok(Response::Done)
+    }
+
+    /// Makes the file of a recovery the database. As after a boot, the log up to here is discarded. A node without the
+    /// file doesn't get here ([`Machine::lacks_file`]).
+    fn restore(&mut self, log_id: LogId, restore: Restore) -> Result<Response, Fault> {
+        if let Some(refusal) = self.refusal_to_restore() {
+            return Ok(Response::Refused(refusal));
+        }
+        let files = AttemptFiles::new(&self.world.disk, &self.paths, restore.attempt);
+        let staged = self.paths.temporary().join(format!("load-{}", log_id.index));
+        let is_unchanged = files.link(&staged).map_err(Fault::io("cannot adopt the recovered database"))?;
+        let applied = Applied { discarded_by_boot: Some(log_id), ..self.loaded(log_id, restore.origin, None) };
+        self.replace(&staged, applied, Replacement::Entry)?;
+        if is_unchanged {
+            self.database.count_changes_from(restore.attempt);
+        }
+        files.remove();
+        Ok(Response::Done)
+    }
+
+    fn refusal_to_restore(&self) -> Option<Refusal> {
+        self.applied.last_change.map(|_| Refusal::Changed).or(self.load.as_ref().map(|_| Refusal::LoadInProgress))
+    }
+
+    /// Whether this node needs the file of a recovery, and hasn't received it.
+    pub(super) fn lacks_file(&self, restore: &Restore) -> bool {
+        let file = AttemptFiles::new(&self.world.disk, &self.paths, restore.attempt).database();
+        self.refusal_to_restore().is_none() && matches!(self.world.disk.exists(&file), Ok(false))
     }
 
     fn take_spool(&mut self, id: u64) -> Option<Spool> {

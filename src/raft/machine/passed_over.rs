@@ -19,7 +19,8 @@
 //!
 //! The same mechanism repairs nodes whose data is wrong, which the entry `Distrust` names
 //! (`docs/design/attestation.md`). When such a node gets another node's database, it keeps its old database for
-//! analysis. A node that has [abandoned](super::abandoned) a damaged database does the same.
+//! analysis. A node that has [abandoned](super::abandoned) a damaged database does the same. A node that has missed the file
+//! of a [recovery](crate::restoring) waits in the same way.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -30,6 +31,7 @@ use prost::Message;
 use super::{Machine, Response};
 use crate::applied::Applied;
 use crate::observed::DatabaseCondition;
+use crate::restoring::AttemptFiles;
 use crate::types::{Entry, LogId};
 use rqlite_base::world::Event;
 use rqlite_db::command::{self, Command, Kind, Recompute, Settings};
@@ -109,6 +111,10 @@ impl Machine {
                          its requests until it has taken over the database of another node",
                         first.log_id.index
                     );
+                } else if matches!(kind(first), Some(Kind::Restore(_))) {
+                    // What is left of earlier attempts would take the space that the database needs.
+                    AttemptFiles::all(&self.world.disk, &self.paths).remove();
+                    tracing::info!("this node has missed the recovered database, and waits for that of the leader");
                 } else {
                     self.world.chaos.note(Event::SqliteUpgradeEntriesPassedOver);
                     tracing::warn!(
@@ -181,6 +187,7 @@ impl Machine {
             // later `Recompute` may have chosen this node instead. This node then applies everything before that later
             // entry, including the earlier `Recompute`.
             Some(Kind::Recompute(recompute)) => index <= self.recomputes_until || self.is_chosen(&recompute),
+            Some(Kind::Restore(restore)) => !self.lacks_file(&restore),
             Some(Kind::Distrust(distrust)) => !distrust.instances.contains(&self.instance),
             Some(Kind::Execute(_) | Kind::Request(_) | Kind::Transaction(_) | Kind::Vacuum(_) | Kind::Undo(_)) => false,
             kind => !matches!(kind, Some(Kind::LoadBegin(_) | Kind::LoadCommit(_))),

@@ -97,14 +97,12 @@ impl Machine {
             if progress.is_short(left) && !is_due {
                 return machine.end_checkpoint(progress).map(Step::Done);
             }
-            // Give up instead of trying a blocking checkpoint. If the load or the pin ended just then, that checkpoint
+            // Give up instead of trying a blocking checkpoint. If the load ended just then, that checkpoint
             // would go ahead, and writes would wait while it copies everything.
             if machine.load.is_some() {
                 return Ok(Step::Done(Checkpoint::LoadOpen));
             }
-            if machine.pins().any_reads_main_file() {
-                return Ok(Step::Done(Checkpoint::Pinned));
-            }
+
             if !progress.is_synced(left) {
                 progress.syncs += 1;
                 progress.synced = left;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
+
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
@@ -11,7 +11,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::SnapshotResponse;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use rqlite_base::world::disk::FREE_MIN;
-use rqlite_base::world::{Event, File, Lane, Open, World, spawn};
+use rqlite_base::world::{Event, Lane, World, spawn};
 use rqlite_db::check;
 use rqlite_db::database::Paths;
 use rqlite_db::temporary::TemporaryFile;
@@ -23,8 +23,10 @@ use tokio::time::timeout;
 use super::{IDLE_TIMEOUT, SnapshotData, Staged, inflate};
 use crate::Raft;
 use crate::applied::Applied;
+use crate::restoring::AttemptFiles;
 use crate::rpc::Answer;
 use crate::types::{LogId, TypeConfig, Vote, proto};
+use rqlite_db::checksums::incoming::IncomingStream;
 
 /// Number of received chunks that may wait to be written, so that short delays of the network and of the disk don't add
 /// up.
@@ -45,7 +47,7 @@ pub struct Receiver {
 
 /// The file that is being received, in `tmp/`.
 struct Incoming {
-    file: Arc<dyn File>,
+    file: IncomingStream,
     length: u64,
     crc32c: u32,
 }
@@ -96,6 +98,11 @@ impl Receiver {
         let Ok(_permit) = self.permit.try_acquire() else {
             return Ok(Err("another snapshot is being received".into()));
         };
+        if applied.last_change.is_some() {
+            // This node may have been away since an interrupted recovery, whose download would take the space.
+            let files = AttemptFiles::all(&self.world.disk, &self.paths);
+            Lane::start(&*self.world.lanes, "snapshot-verify", ()).call(move |()| files.remove()).await;
+        }
         let directory = self.paths.temporary();
         let need = request.size.saturating_add(FREE_MIN);
         let free = self.world.disk.free_space(&directory).unwrap_or(u64::MAX);
@@ -147,7 +154,7 @@ impl Receiver {
 
     /// Receives a file and writes it to `path`. `size` is `None` if it isn't known. The outer error comes from the
     /// connection. The inner error comes from this node's disk, or from a file with the wrong size or checksum.
-    async fn receive_file(
+    pub(super) async fn receive_file(
         &self,
         connection: &mut Connection,
         path: PathBuf,
@@ -157,9 +164,8 @@ impl Receiver {
         let disk = self.world.disk.clone();
         let lane = Lane::start(&*self.world.lanes, "snapshot-receive", None::<Incoming>);
         let opened = lane.call(move |incoming| {
-            let file: Arc<dyn File> = disk.open(&path, Open::CreateNew)?.into();
-            *incoming = Some(Incoming { file: file.clone(), length: 0, crc32c: 0 });
-            Ok(file)
+            let file = IncomingStream::create(&*disk, &path)?;
+            Ok(incoming.insert(Incoming { file, length: 0, crc32c: 0 }).file.handle())
         });
         let file = match opened.await {
             Ok(file) => file,
@@ -229,7 +235,7 @@ impl Incoming {
         if size.is_some_and(|size| self.length + bytes.len() as u64 > size) {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the file is longer than announced"));
         }
-        self.file.write_at(bytes, self.length)?;
+        self.file.append(bytes)?;
         self.length += bytes.len() as u64;
         self.crc32c = crc32c::crc32c_append(self.crc32c, bytes);
         Ok(())
@@ -242,7 +248,7 @@ impl Incoming {
         if self.crc32c != crc32c {
             return Err(io::Error::new(io::ErrorKind::InvalidData, "the file's checksum is wrong"));
         }
-        self.file.sync()
+        self.file.finish()?.sync()
     }
 }
 
@@ -289,8 +295,8 @@ mod tests {
         #[track_caller]
         fn check(bytes: &[u8], size: u64, crc32c: u32, want: &str) {
             let directory = tempfile::tempdir().unwrap();
-            let file = os::world().disk.open(&directory.path().join("snapshot"), Open::CreateNew).unwrap();
-            let mut incoming = Incoming { file: file.into(), length: 0, crc32c: 0 };
+            let file = IncomingStream::create(&*os::world().disk, &directory.path().join("snapshot")).unwrap();
+            let mut incoming = Incoming { file, length: 0, crc32c: 0 };
             let taken = bytes.chunks(1000).try_for_each(|chunk| incoming.write(chunk, Some(size)));
             let taken = taken.and_then(|()| incoming.end(Some(size), crc32c));
             assert_eq!(taken.err().map_or(String::new(), |error| error.to_string()), want);

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use crate::backup::backups::AutoBackups;
 use crate::backup::config::{self, Backup};
-use crate::backup::{Cause, store_errors};
+use crate::backup::{Cause, Inheritance, store_errors};
 use crate::metrics::Metrics;
 use crate::objects::Http;
 use crate::reload::Reloaded;
@@ -47,11 +47,12 @@ pub async fn run(
     settings: Reloaded<Settings>,
     running: watch::Sender<Option<Arc<AutoBackups>>>,
     begins_with: String,
+    inheritance: Inheritance,
 ) {
     let mut now = settings.get();
     loop {
         let Settings { http, backup } = &*now;
-        let backups = Arc::new(AutoBackups::new(&world, &store, http, backup, &metrics, &begins_with));
+        let backups = Arc::new(AutoBackups::new(&world, &store, http, backup, &metrics, &begins_with, &inheritance));
         running.send_replace(Some(backups.clone()));
         let next = tokio::select! {
             biased;

@@ -96,6 +96,7 @@ async fn drill(world: &World, path: &Path, directory: &Path, on_check: &mut (dyn
                 let problem = Some(recovered.warnings.join("; ")).filter(|warnings| !warnings.is_empty());
                 Check { name, recovery: Some(recovery.clone()), problem }
             }
+            _ if source == RecoverySource::Backup && !drill.settings.has_full_backups => continue,
             _ if source == RecoverySource::Archive && !drill.expects_archive().await => continue,
             _ => match drill.recover(name, Target::Only(source)).await {
                 Ok((_, recovery)) => Check { name, recovery: Some(recovery), problem: None },

@@ -164,6 +164,9 @@ static void codeEntries(Parse *pParse, Vdbe *v, Index *pIdx){
 ** Generates a scan of the rows of a table. If pIdx is set, the scan returns the entry that each row should have in that
 ** index. Otherwise it returns an empty result for each row that violates CHECK constraint n, or whose stored column n
 ** differs from its expression.
+**
+** A row that a partial index leaves out gives only NULLs, so that the scans of all indexes of a table can advance in step.
+** No real entry looks like that, because it has the row's key.
 */
 static void codeRows(Parse *pParse, Vdbe *v, Table *pTab, Index *pIdx, int eKind, int n){
   int lblNext = sqlite3VdbeMakeLabel(pParse);
@@ -188,7 +191,12 @@ static void codeRows(Parse *pParse, Vdbe *v, Table *pTab, Index *pIdx, int eKind
   }
   pParse->iSelfTab = 0;
   sqlite3VdbeAddOp2(v, OP_ResultRow, reg, nValue);
-  sqlite3ResolvePartIdxLabel(pParse, lblLeftOut);
+  if( lblLeftOut ){
+    sqlite3VdbeGoto(v, lblNext);
+    sqlite3ResolvePartIdxLabel(pParse, lblLeftOut);
+    sqlite3VdbeAddOp3(v, OP_Null, 0, reg, reg+nValue-1);
+    sqlite3VdbeAddOp2(v, OP_ResultRow, reg, nValue);
+  }
   sqlite3VdbeResolveLabel(v, lblNext);
   sqlite3VdbeAddOp2(v, OP_Next, 0, addrRewind+1);
   sqlite3VdbeJumpHere(v, addrRewind);

@@ -143,6 +143,7 @@ impl Parts {
             world, metrics, raft, observed, free_space, leadership, proposer;
             ready_at: ready_at,
             awaits_backup: options.awaits_backup.into(),
+            recovery: Mutex::new("looking for the newest state".into()),
             confirmation: Default::default(),
             barrier: Default::default(),
             strong_read_term: 0.into()
@@ -152,7 +153,7 @@ impl Parts {
             vacuums: Default::default()
         });
         let checkpointer = part!(Checkpointer {
-            world, paths, options, metrics, raft, readers, observed, fatal, free_space;
+            world, options, metrics, raft, observed, fatal, free_space;
             last_pause_us: 0.into()
         });
         let backups = part!(Backups {

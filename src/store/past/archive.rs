@@ -30,8 +30,8 @@ use crate::transfers::backup::{self, Backup, Backups, DatabaseState, Options};
 use rqlite_base::version;
 use rqlite_base::world::UnixTime;
 use rqlite_db::backup::Format;
-use rqlite_db::command::{Kind, Saved, Settings};
-use rqlite_db::image::Image;
+use rqlite_db::command::{Kind, Saved, Settings, for_archive};
+
 use rqlite_db::past::{Changes, RecentPast};
 use rqlite_db::pin::{FilePin, RunningBackup};
 use rqlite_raft::Raft;
@@ -74,12 +74,9 @@ pub enum BaseContent {
     Pages(BasePages),
 }
 
-/// Two ways to read the pages of the database.
+/// The pages of the database.
 pub struct BasePages {
-    /// For reading all pages in order. A checkpoint must first copy all pages that haven't been read yet.
     pub pin: Arc<FilePin>,
-    /// For reading only some pages. A checkpoint must save only the pages that it overwrites.
-    pub image: Arc<dyn Image>,
     /// The pages that have changed since the last base backup that this process began.
     pub changes: Changes,
     pub running: RunningBackup,
@@ -304,7 +301,8 @@ impl Archive {
         let here = self.raft.log.archived(from.max(purged.index + 1), upto, skipped.clone());
         let elsewhere = self.raft.fetch_entries(from, upto, purged);
         let elsewhere = elsewhere.map(move |entry| entry.map(|entry| Archived::of(entry, &skipped)));
-        stream::iter(error).chain(elsewhere).chain(here)
+        let stored = |entry: Archived| Archived { command: entry.command.map(for_archive), ..entry };
+        stream::iter(error).chain(elsewhere).chain(here).map(move |entry| entry.map(stored))
     }
 
     /// Whether this node's log, or another voter's, has the entry at `index` that was proposed in `term`.
@@ -356,12 +354,15 @@ impl Archive {
         self.observed.lock().last_change.map_or(0, |id| id.index)
     }
 
+    /// Whether the settings of this node ask for an archive.
+    pub fn is_wanted(&self) -> bool {
+        self.options.archives.load(Ordering::Relaxed)
+    }
+
     /// Whether the database has data and is to be archived, but its timeline has no base backup yet.
     pub fn awaits_first_base(&self) -> bool {
         let observed = self.observed.lock();
-        self.options.archives.load(Ordering::Relaxed)
-            && observed.last_change.is_some()
-            && !has_begun(&observed.timeline)
+        self.is_wanted() && observed.last_change.is_some() && !has_begun(&observed.timeline)
     }
 
     /// Returns a value that changes when the database is written to, or the archive advances.
@@ -448,12 +449,10 @@ impl Archive {
             let deadline = Instant::now() + timeout;
             self.consistency.read_index(timeout).await?;
             let past = self.backups.past.clone();
-            let with =
-                move |machine: &Machine| (machine.applied().clone(), past.image_before(u64::MAX), past.take_changes());
-            let (Pinned { pin, .. }, (applied, image, changes), running) =
-                self.backups.pin_with(deadline, with).await?;
-            let (image, _) = image.ok_or(Error::NotReady)?;
-            (BaseContent::Pages(BasePages { pin, image, changes, running }), applied)
+            let with = move |machine: &Machine| (machine.applied().clone(), past.take_changes());
+            let (Pinned { pin, .. }, (applied, changes), running) = self.backups.pin_with(deadline, with).await?;
+
+            (BaseContent::Pages(BasePages { pin, changes, running }), applied)
         } else {
             let options = Options { format: Format::Binary, compress: true, noleader: false, timeout };
             let (backup, applied) = self.backups.backup_with_state(options).await?;
@@ -486,7 +485,7 @@ impl Archive {
     }
 
     /// Makes the archiver upload now instead of after its interval.
-    pub(crate) fn wake(&self) {
+    pub fn wake(&self) {
         self.archive_wanted.notify_one();
     }
 }

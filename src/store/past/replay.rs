@@ -77,8 +77,8 @@ impl Replay {
             ..Self::begin_empty(&world, directory).await?
         };
         // Clear the required fingerprint, so that this program's SQLite applies the entries even if it differs from the
-        // cluster's.
-        let applied = Applied { fingerprint: String::new(), ..base.applied.clone() };
+        // cluster's. Nobody compares the digest of a replay, and without one, the entries `Inspect` read no pages.
+        let applied = Applied { fingerprint: String::new(), digest: None, ..base.applied.clone() };
         let written_for = base.fingerprint.clone();
         let installed = replay.lane.call(move |machine| {
             // A layer over an image is based on a main file, which is already prepared.
@@ -164,13 +164,17 @@ impl Replay {
             let mut machine = machine.take().expect("opened before");
             machine.forget_load();
             match machine.checkpoint()? {
-                Checkpoint::Clean(_) => Ok(machine.current().generation()),
+                Checkpoint::Clean(_) => Ok((machine.current().generation(), machine.changed_pages())),
                 other => Err(Fault(format!("the last checkpoint failed: {other:?}"))),
             }
         });
-        let generation = ended.await.map_err(Error::Replay)?;
+        let (generation, changed) = ended.await.map_err(Error::Replay)?;
         let path = self.paths.main(generation);
-        Ok(self.first.filter(|first| first.path == path).unwrap_or(path.into()))
+        Ok(self
+            .first
+            .filter(|first| first.path == path)
+            .map(|first| first.after_replay(changed))
+            .unwrap_or(path.into()))
     }
 }
 

@@ -96,6 +96,8 @@ pub struct Consistency {
     pub(crate) ready_at: Option<LogId>,
     /// See [`crate::Options::awaits_backup`].
     pub(crate) awaits_backup: AtomicBool,
+    /// What this node has last said about its recovery of that backup.
+    pub(crate) recovery: Mutex<String>,
     /// Confirms that this node leads, once for all reads that wait at the same time.
     pub(crate) confirmation: SharedAnswer<Result<(), Unconfirmed>>,
     /// Writes a no-op entry to the log, one for all strong reads that wait at the same time.
@@ -128,6 +130,19 @@ impl Consistency {
         // still accept its writes into the log.
         let leads = || self.leadership.is_leader() || self.raft.is_leader();
         self.awaits_backup.load(Ordering::Relaxed) && !self.was_written() && leads()
+    }
+
+    /// Records the progress of the recovery. Returns whether it is news.
+    pub(crate) fn note_recovery(&self, progress: &str) -> bool {
+        std::mem::replace(&mut *self.recovery.lock(), progress.into()) != progress
+    }
+
+    /// Says what a node whose database is unwritten has to wait for, if this node leads. `None`: the cluster began empty.
+    pub fn recovery_progress(&self) -> Option<String> {
+        if self.awaits_backup() {
+            return Some(self.recovery.lock().clone());
+        }
+        (self.observed.lock().times.restored_ms > 0).then(|| "waiting for the leader's database".into())
     }
 
     /// Lets the cluster start with an empty database instead of a backup.

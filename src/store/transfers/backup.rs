@@ -1,5 +1,5 @@
-//! Backups: copies of the database at one index of the log. A backup *pins* the main file, which keeps checkpoints from
-//! changing it, and reads the file while writes continue in the WAL.
+//! Backups: copies of the database at one index of the log. A backup *pins* the main file, and reads that state
+//! while writes and checkpoints continue.
 
 mod gzip;
 
@@ -23,13 +23,14 @@ use crate::upkeep::free_space::FreeSpace;
 use crate::{Error, Store};
 use rqlite_base::world::{Lane, World};
 use rqlite_db::backup::{BackupDigest, Format, Piece, Producer, Spool};
-use rqlite_db::check;
+use rqlite_db::check::{self, CheckError};
 use rqlite_db::database::Paths;
 use rqlite_db::past::{DatabaseFile, RecentPast};
 use rqlite_db::pin::{FilePin, Pins, RunningBackup};
 use rqlite_db::temporary::is_temporary;
 use rqlite_raft::applied::Applied;
 use rqlite_raft::machine::{Checkpoint, Machine, Pinned};
+use rqlite_raft::restoring::AttemptFiles;
 
 /// How long to wait before checking again whether a load or another checkpoint has ended.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -42,11 +43,16 @@ const END_TIMEOUT: Duration = Duration::from_secs(2);
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Periodically trims the recent past (the pages that recent checkpoints have overwritten). When disk space is short,
-/// also ends backups whose clients have stopped reading. Never returns.
+/// also ends backups whose clients have stopped reading. Once the database has data, removes what interrupted
+/// recoveries have left. Never returns.
 pub async fn watch(store: Store) {
     let Backups { world, paths, machine, past, .. } = &**store.backups();
+    let mut recoveries = Some(AttemptFiles::all(&world.disk, paths));
     loop {
         tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
+        if let Some(files) = recoveries.take_if(|_| store.consistency().was_written()) {
+            Lane::background(&*world.lanes, "spool", ()).call(move |()| files.remove()).await;
+        }
         if past.bytes() > 0 {
             let past = past.clone();
             Lane::background(&*world.lanes, "spool", ()).call(move |()| past.trim()).await;
@@ -86,6 +92,8 @@ pub struct DatabaseState {
 pub struct SealedBackup {
     pub state: DatabaseState,
     pub seal: BackupDigest,
+    /// The outcome of the whole check that a load makes, if one was asked for.
+    pub checked: Option<Result<(), String>>,
     pub backup: Backup,
 }
 
@@ -166,7 +174,7 @@ impl Backups {
         let world = DatabaseFile::world(&self.world, [&file]);
         let disk = world.disk.clone();
         let opener = Lane::background(&*world.lanes, "backup", ());
-        // The pin belongs to a separate `Pins`, so that the node's checkpoints don't wait for it.
+        // The pin belongs to a separate `Pins`, so that the node's checkpoints save no pages for it.
         let pin = opener.call(move |()| Pins::default().take(&file.path, disk.sqlite_vfs())).await?;
         let producer = self.producer(&world, pin, format).await?;
         Ok(Backup { _source: Some(source), ..Backup::new(self, &world, producer, compress, running) })
@@ -174,27 +182,35 @@ impl Backups {
 
     /// Starts a backup of the leader's database whose checksum and size are known before it is sent. Returns `None` if
     /// nothing was ever written.
-    pub async fn sealed_backup(&self, options: Options) -> Result<Option<SealedBackup>, Error> {
+    pub async fn sealed_backup(&self, options: Options, checks_all: bool) -> Result<Option<SealedBackup>, Error> {
         let deadline = Instant::now() + options.timeout;
         self.consistency.read_index(options.timeout).await?;
         let term = Some(self.leadership.term());
         let (Pinned { pin, index }, applied, running) = self.pin_main_file(deadline).await?;
         let Some(state) = state(&applied) else { return Ok(None) };
-        self.check_pages(pin.clone()).await?;
+        let checked = self.check(pin.clone(), checks_all).await?;
         let producer = self.producer(&self.world, pin, options.format).await?;
         let backup = Backup::new(self, &self.world, producer, options.compress, running);
         let seal = backup.lane.call(Producer::digest).await.map_err(Error::io("backup"))?;
-        Ok(Some(SealedBackup { state, seal, backup: Backup { index: index.unwrap_or(0), term, ..backup } }))
+        Ok(Some(SealedBackup { state, seal, checked, backup: Backup { index: index.unwrap_or(0), term, ..backup } }))
     }
 
     /// Fails if the structure of the pinned file is corrupt, because a backup of that file might replace the only good
     /// backup. Page checksums aren't enough: they don't detect corruption that happened in memory, or before the
     /// checksums were computed.
-    async fn check_pages(&self, pin: Arc<FilePin>) -> Result<(), Error> {
+    ///
+    /// With `checks_all`, returns the outcome of the whole check. A wrong index doesn't prevent a backup.
+    async fn check(&self, pin: Arc<FilePin>, checks_all: bool) -> Result<Option<Result<(), String>>, Error> {
         let lane = Lane::background(&*self.world.lanes, "check", ());
-        lane.call(move |()| check::destroyed_in_pin(&pin))
-            .await
-            .map_or(Ok(()), |complaint| Err(Error::InvalidData(complaint)))
+        let checking = lane.call_cancellable(move |()| {
+            let checked = match checks_all.then(|| check::check_pin(&pin)) {
+                Some(Ok(())) => return Ok(Some(Ok(()))),
+                Some(Err(CheckError::Invalid(why))) => Some(Err(why)),
+                Some(Err(CheckError::Unreadable(_))) | None => None,
+            };
+            check::destroyed_in_pin(&pin).map_or(Ok(checked), |complaint| Err(Error::InvalidData(complaint)))
+        });
+        checking.await
     }
 
     /// Writes `pieces` to a temporary file, which is then read like a backup. This is used for another node's backup
@@ -225,16 +241,12 @@ impl Backups {
         self.machine.call(|machine| !machine.applied().loaded_sha256.is_empty()).await
     }
 
-    /// Ends the running backups when the node stops. Otherwise the node's last checkpoint would first have to copy the
-    /// whole database for them.
+    /// Ends the running backups when the node stops. Otherwise the node's last checkpoint would first have to save old
+    /// pages for them.
     pub(crate) async fn end_backups(&self) {
         self.pins.close();
-        let lane = Lane::start(&*self.world.lanes, "spool", ());
         // Don't wait for this job, because a long statement may still be running on the writer's lane.
-        self.machine.submit(move |machine| {
-            let pins = machine.pins().clone();
-            lane.submit(move |()| pins.end_all());
-        });
+        self.machine.submit(|machine| machine.pins().end_all());
         let began = Instant::now();
         while !self.pins.have_no_backups() && began.elapsed() < END_TIMEOUT {
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -321,10 +333,7 @@ impl Backups {
                 tokio::time::sleep(RETRY_INTERVAL).await;
                 continue;
             }
-            if refused == Checkpoint::Pinned {
-                self.checkpointer.spool_pins().await;
-                continue;
-            }
+
             if Instant::now() >= deadline {
                 return Err(match refused {
                     Checkpoint::LoadOpen => Error::LoadInProgress,

@@ -4,6 +4,7 @@
 //! can take it. `docs/reference/backup-and-restore.md` lists the answers to a load that is refused.
 
 mod boot;
+mod restore;
 mod stage;
 
 use std::io;
@@ -19,12 +20,12 @@ use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::temporaries::Temporaries;
-use super::upload::{CHUNK_SIZE, Received, Uploads};
+use super::upload::{CHUNK_SIZE, Copies, Received, Uploads};
 use crate::Error;
 use crate::leadership::role::Leadership;
 use crate::lifecycle::fatal::Fatal;
 use crate::membership::members::Members;
-use crate::origin::Origin;
+
 use crate::past::archive::Archive;
 use crate::statements::proposer::Proposer;
 use crate::statements::write_lock::Hold;
@@ -44,6 +45,9 @@ use rqlite_raft::log::CHUNK_BYTES;
 use rqlite_raft::machine::{Refusal, Response};
 use rqlite_raft::types::Payload;
 
+pub use restore::{Attempt, Provenance};
+pub use rqlite_raft::restoring::DOWNLOAD;
+
 /// The message for an empty load. It mentions redirects, because most clients drop the body of a POST when they follow
 /// a 301.
 const EMPTY_BODY: &str = "the request has no body, so nothing was loaded. If the client has followed a redirect, it has dropped the \
@@ -52,6 +56,10 @@ const EMPTY_BODY: &str = "the request has no body, so nothing was loaded. If the
 /// SQL text of this many bytes or more is first made into a database file, if the database is empty. In all other
 /// cases, each node runs the text.
 const BUILD_BYTES_MIN: u64 = 16 << 20;
+
+/// A database of this many bytes or more [ends the timeline](LoadCommit::ends_timeline) of the log archive. Otherwise
+/// it would be uploaded twice: in log segments, one after the other, and again in the next base backup.
+const NEW_TIMELINE_BYTES: u64 = 16 << 20;
 
 /// Number of chunks that are proposed at once. The nodes fsync their logs after each such window, and other writes wait
 /// for that fsync.
@@ -139,7 +147,7 @@ impl Loads {
         let permit = Arc::new(permit);
         let file = self.temporaries.file("upload");
         let path = file.path().to_path_buf();
-        let Some(received) = self.uploads.receive(body, announced, path).await? else {
+        let Some(received) = self.uploads.receive(body, announced, Copies::AlsoInLog, path).await? else {
             return Err(Error::InvalidData(EMPTY_BODY.into()));
         };
         let (file, mut received) = self.uploads.convert(file, received, encoding, permit.clone()).await?;
@@ -160,19 +168,6 @@ impl Loads {
         });
         let executed = task.await.map_err(|_| Error::LoadUnknown("the node is stopping".into()))??;
         Ok(Loaded { executed, warnings })
-    }
-
-    /// Makes `file` the database of a cluster to which nothing was written yet. The cluster remembers `origin` in
-    /// place of the SHA-256 of the file.
-    ///
-    /// Errors: [`Error::Changed`] if something was written.
-    pub async fn load_initial(self, file: TemporaryFile, origin: &Origin) -> Result<(), Error> {
-        // A new cluster is about to raise its format version. Before that, the load would count as a client's write.
-        self.archive.has_runs().await?;
-        let mut received = self.uploads.measure(file.path()).await?;
-        self.uploads.check_received(file.path(), &mut received, ()).await?;
-        received.sha256 = origin.to_string();
-        self.replicate(file, received, Some(0)).await.map(drop)
     }
 
     /// Prepares the load of SQL text. If the text is long and the database is empty, this node builds a database file
@@ -224,9 +219,12 @@ impl Loads {
     pub(crate) async fn replicate(
         &self,
         file: TemporaryFile,
-        received: Received,
+        mut received: Received,
         unchanged_since: Option<u64>,
     ) -> Result<(Option<Executed>, u64), Error> {
+        received.ends_timeline = received.content == LoadContent::Database
+            && received.length >= NEW_TIMELINE_BYTES
+            && self.archive.has_runs().await?;
         let load_id = self.stage(file, &received).await?;
         self.commit(LoadCommit { unchanged_since, ..received.into_commit(load_id) }, None).await
     }
@@ -240,7 +238,7 @@ impl Loads {
         self.raft.machine.call(move |machine| machine.add_spool(Spool { id, file })).await;
         let begin = Kind::LoadBegin(LoadBegin { size, spool: id, content: received.content.into() });
         let answer = match self.propose(begin, Limits::default()).await {
-            Ok(Proposed { index, response: Response::Done }) => self.send(index, path, size).await.map(|()| index),
+            Ok(Proposed { index, response: Response::Done }) => self.send(index, path, received).await.map(|()| index),
             Ok(_) => Err(Error::LoadAlreadyInProgress),
             // The first entry may still be committed, but the load's final entry will never follow. The client may
             // therefore retry safely.
@@ -254,8 +252,8 @@ impl Loads {
     }
 
     /// Sends the chunks of the load `load_id`, which has begun.
-    async fn send(&self, load_id: u64, path: PathBuf, size: u64) -> Result<(), Error> {
-        if let Err(error) = self.send_chunks(load_id, path, size).await {
+    async fn send(&self, load_id: u64, path: PathBuf, received: &Received) -> Result<(), Error> {
+        if let Err(error) = self.send_chunks(load_id, path, received).await {
             return Err(self.abort(load_id, error).await);
         }
         // If this node can't accept the file, the load must fail before the commit. The file is valid, so the cause
@@ -277,7 +275,7 @@ impl Loads {
         commit: LoadCommit,
         hold: Option<Hold>,
     ) -> Result<(Option<Executed>, u64), Error> {
-        let load_id = commit.load_id;
+        let LoadCommit { load_id, ends_timeline, .. } = commit;
         let limits = self.proposer.load_limits();
         self.world.chaos.note(Event::LoadCommitProposed);
         let committed = async move {
@@ -294,6 +292,9 @@ impl Loads {
             Err(error) => return Err(Error::LoadUnknown(error.to_string())),
         };
         self.readers.close_stale();
+        if ends_timeline {
+            self.archive.wake();
+        }
         // Makes a checkpoint, so that the chunks can be purged from the log.
         let checkpointer = self.checkpointer.clone();
         let purging = spawn(async move { checkpointer.run(Purge::All).await });
@@ -301,7 +302,8 @@ impl Loads {
         Ok(answer)
     }
 
-    async fn send_chunks(&self, load_id: u64, path: PathBuf, size: u64) -> Result<(), Error> {
+    async fn send_chunks(&self, load_id: u64, path: PathBuf, received: &Received) -> Result<(), Error> {
+        let Received { length: size, ends_timeline, .. } = *received;
         let disk = self.world.disk.clone();
         let failed = Error::io("reading the file to load");
         let lane = Lane::start(&*self.world.lanes, "send", None::<Box<dyn File>>);
@@ -320,6 +322,7 @@ impl Loads {
             reading = read(offset, window);
             let payloads = chunks
                 .into_iter()
+                .map(|chunk| LoadChunk { ends_timeline, ..chunk })
                 .map(|chunk| Payload::from(&self.proposer.command(self.author.as_ref(), Kind::LoadChunk(chunk))));
             let answers = async {
                 self.leadership.wait_until_writable().await;
@@ -401,7 +404,7 @@ fn read_chunks(file: &dyn File, load_id: u64, bytes: Range<u64>, count: usize) -
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         let length = data.len() as u64;
-        chunks.push(LoadChunk { load_id, offset, data: data.into() });
+        chunks.push(LoadChunk { load_id, offset, data: data.into(), ..LoadChunk::default() });
         offset += length;
     }
     Ok(chunks)

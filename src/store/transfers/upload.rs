@@ -53,6 +53,13 @@ pub(crate) enum BodyKind {
     Text,
 }
 
+/// How often a body is written to the disk.
+#[derive(Clone, Copy)]
+pub(crate) enum Copies {
+    One = 1,
+    AlsoInLog = 2,
+}
+
 /// A body that is completely stored in `tmp/`.
 #[derive(Default)]
 pub(crate) struct Received {
@@ -64,6 +71,8 @@ pub(crate) struct Received {
     /// The encoding of the database that a SQL text was made for.
     pub(crate) text_encoding: TextEncoding,
     pub(crate) outline: Option<Outline>,
+    /// See [`LoadCommit::ends_timeline`].
+    pub(crate) ends_timeline: bool,
     /// Whether a SQL text has values that would change in a database with another encoding.
     depends_on_encoding: bool,
 }
@@ -71,8 +80,8 @@ pub(crate) struct Received {
 impl Received {
     /// Returns the entry that commits the load of this file.
     pub(crate) fn into_commit(self, load_id: u64) -> LoadCommit {
-        let Self { length: size, crc32c, sha256, outline, .. } = self;
-        LoadCommit { load_id, size, crc32c, sha256, outline, ..LoadCommit::default() }
+        let Self { length: size, crc32c, sha256, outline, ends_timeline, .. } = self;
+        LoadCommit { load_id, size, crc32c, sha256, outline, ends_timeline, ..LoadCommit::default() }
     }
 }
 
@@ -101,13 +110,13 @@ impl Uploads {
         &self,
         mut body: S,
         announced: Option<u64>,
+        copies: Copies,
         path: PathBuf,
     ) -> Result<Option<Received>, Error>
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
     {
-        // The data is written twice: to this file, and in chunks to the log.
-        self.free_space.ensure_free(announced.unwrap_or(0).saturating_mul(2))?;
+        self.free_space.ensure_free(announced.unwrap_or(0).saturating_mul(copies as u64))?;
         let mut checked_at = 0;
         let disk = self.world.disk.clone();
         let lane = Lane::background(&*self.world.lanes, "receive", None::<UploadWriter>);
@@ -133,7 +142,7 @@ impl Uploads {
             let bytes = bytes.map_err(|_| Error::ClientGone)?;
             length += bytes.len() as u64;
             if length - checked_at >= SPACE_CHECK_BYTES {
-                self.free_space.ensure_free(length)?;
+                self.free_space.ensure_free(length * (copies as u64 - 1))?;
                 checked_at = length;
             }
             if head.len() < HEADER {

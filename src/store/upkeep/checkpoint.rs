@@ -22,9 +22,9 @@ use crate::lifecycle::fatal::Fatal;
 use crate::{Error, Store};
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{Event, Lane, World, spawn};
-use rqlite_db::database::{Fault, Paths};
-use rqlite_db::readers::Readers;
-use rqlite_raft::machine::{Checkpoint, DiskSpace, Progress, Step};
+use rqlite_db::database::Fault;
+
+use rqlite_raft::machine::{Checkpoint, Progress, Step};
 use rqlite_raft::observed::Observed;
 use rqlite_raft::{self as raft, Raft};
 
@@ -46,17 +46,6 @@ const STEP_PAUSE: Duration = Duration::from_millis(10);
 
 /// Number of attempts to truncate the WAL after a checkpoint. If all fail, the next checkpoint tries again.
 const SHORTEN_ATTEMPTS: usize = 3;
-
-/// A periodic checkpoint waits for running backups if they still have to read at least this many bytes of the main
-/// file.
-const UNREAD_BYTES_MIN: u64 = 256 << 20;
-
-/// A checkpoint stops waiting for backups when the WAL reaches this size, or a quarter of the bytes that they still
-/// have to read.
-const WAL_MAX: u64 = 256 << 20;
-
-/// How often a waiting checkpoint checks the progress of the backups.
-const PIN_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Number of attempts in one round. The next round begins after the usual interval.
 const ATTEMPTS: usize = 20;
@@ -106,11 +95,11 @@ pub fn watch(store: Store) -> BoxFuture<'static, ()> {
 /// Makes checkpoints, and purges the log after them.
 pub struct Checkpointer {
     pub(crate) world: World,
-    pub(crate) paths: Paths,
+
     pub(crate) options: Arc<crate::Options>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) raft: Raft,
-    pub(crate) readers: Readers,
+
     pub(crate) observed: Arc<Mutex<Observed>>,
     pub(crate) fatal: Fatal,
     pub(crate) free_space: Arc<FreeSpace>,
@@ -129,7 +118,7 @@ impl Checkpointer {
                     return self.purge_log(index, purge).await;
                 }
                 Ok(Checkpoint::Clean(None) | Checkpoint::LoadOpen | Checkpoint::Damaged) => return,
-                Ok(Checkpoint::Pinned) => self.spool_pins().await,
+
                 Ok(Checkpoint::Busy | Checkpoint::Running) => tokio::time::sleep(RETRY_INTERVAL).await,
                 Err(fault) => {
                     self.fatal.stop(fault);
@@ -138,7 +127,7 @@ impl Checkpointer {
             }
         }
         tracing::warn!(
-            "the checkpoint is postponed, because a backup or another checkpoint is in its way; trying again soon"
+            "the checkpoint is postponed, because a reader or another checkpoint is in its way; trying again soon"
         );
     }
 
@@ -149,12 +138,7 @@ impl Checkpointer {
         let asked =
             timeout(interval + Duration::from_millis(jitter), self.raft.checkpoint_due.notified()).await.is_ok();
         self.raft.machine.call(|machine| machine.trim_changes()).await?;
-        if !asked && !self.is_due().await? {
-            return Ok(());
-        }
-        if self.waits_for_pins().await? {
-            tokio::time::sleep(PIN_POLL_INTERVAL).await;
-        } else {
+        if asked || self.is_due().await? {
             self.run(Purge::Window).await;
         }
         Ok(())
@@ -172,32 +156,6 @@ impl Checkpointer {
             .await?;
         let wal_is_due = options.wal_bytes > 0 && frames * PAGE_SIZE >= options.wal_bytes;
         Ok(wal_is_due || applied - clean >= options.entries || self.keeps_too_much())
-    }
-
-    /// Whether a periodic checkpoint should wait until running backups have read the main file. Otherwise the
-    /// checkpoint would first have to copy the unread rest of the file for them. For a large database, that takes more
-    /// time and space than letting the WAL grow for a while.
-    async fn waits_for_pins(&self) -> Result<bool, Fault> {
-        let pins = self.raft.machine.call(|machine| machine.pins().clone()).await;
-        if !pins.any_reads_main_file() {
-            return Ok(false);
-        }
-        let unread = Lane::start(&*self.world.lanes, "spool", ()).vital().call(move |_| pins.unread()).await;
-        let wal = self.world.disk.stat(&self.paths.wal(self.readers.generation())).map_or(0, |stat| stat.size);
-        if unread < UNREAD_BYTES_MIN || wal >= WAL_MAX.min(unread / 4) {
-            return Ok(false);
-        }
-        // Don't wait if disk space has run out, because no entries are applied then until the checkpoint is done.
-        Ok(self.raft.machine.call(|machine| machine.ensure_disk_space()).await? != DiskSpace::None)
-    }
-
-    /// Copies what backups have not read yet, so that no pin reads the main file any more.
-    pub(crate) async fn spool_pins(&self) {
-        let pins = self.raft.machine.call(|machine| machine.pins().clone()).await;
-        let disk = self.world.disk.clone();
-        let directory = self.paths.temporary();
-        let lane = Lane::start(&*self.world.lanes, "spool", ()).vital();
-        lane.call(move |_| pins.spool(&disk, &directory)).await;
     }
 
     /// Tries to make a checkpoint, step by step.

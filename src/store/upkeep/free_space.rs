@@ -206,6 +206,11 @@ impl FreeSpace {
         self.ensure_free(2 * self.used().unwrap_or(0))
     }
 
+    /// Returns the bytes of the database.
+    pub fn database_bytes(&self) -> u64 {
+        self.observed.lock().database_bytes
+    }
+
     /// Whether the disk is so full that copies of the database should be removed from it.
     pub fn is_short_of_space(&self) -> bool {
         self.ensure_free(0).is_err()

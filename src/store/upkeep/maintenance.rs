@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 
+use super::recovery_check::RecoveryCheck;
 use super::schedule::{Duty, Outcome, Progress, Worker};
 use crate::{Error, Store};
 use rqlite_db::command::{DutyRecord, Execute, Statement};
@@ -27,10 +28,11 @@ pub struct Options {
 /// and the checkpoint copies that to the main file.
 const VACUUM_SPACE: f64 = 2.5;
 
-/// Offers both duties to the schedule. Never returns.
+/// Offers both duties to the schedule, and the check after a recovery. Never returns.
 pub async fn watch(store: Store) {
     let worker = Arc::new(Maintenance(store.clone()));
     let _offers = [Duty::Optimize, Duty::Vacuum].map(|duty| store.schedule().offer(duty, "", worker.clone()));
+    let _check = store.schedule().offer(Duty::RecoveryCheck, "", Arc::new(RecoveryCheck(store.clone())));
     std::future::pending().await
 }
 

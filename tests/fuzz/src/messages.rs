@@ -48,7 +48,7 @@ fn decode(message: Bytes) {
         Some(Kind::Vote(request) | Kind::PreVote(request)) => drop(request.convert(&Vote::new(1, "a".into()))),
         Some(Kind::Transfer(request)) => drop(TransferLeaderRequest::<TypeConfig>::try_from(request)),
         Some(Kind::Snapshot(request)) => drop(Applied::try_from(*request.applied.unwrap_or_default())),
-        Some(Kind::Stage(_) | Kind::Read(_)) | None => {}
+        Some(Kind::Stage(_) | Kind::Recovered(_) | Kind::Read(_)) | None => {}
     }
     let _ = rqlite::cluster::proto::Request::decode(message.clone());
     let _ = Command::decode(message.clone());

@@ -40,7 +40,7 @@ pub fn load_begin(file: &[u8], spool: u64) -> Kind {
 }
 
 pub fn load_chunk(load_id: u64, offset: usize, data: &[u8]) -> Kind {
-    Kind::LoadChunk(LoadChunk { load_id, offset: offset as u64, data: data.to_vec().into() })
+    Kind::LoadChunk(LoadChunk { load_id, offset: offset as u64, data: data.to_vec().into(), ends_timeline: false })
 }
 
 pub fn load_commit(load_id: u64, file: &[u8]) -> Kind {

@@ -94,7 +94,7 @@ async fn open_newest(
     }
     let newest = PagedBase::open(bucket, name).await?;
     let (Some(lanes), true) = (world.lanes.waiting(), timelines::is_paged(&before.name)) else {
-        newest.download(world, path, &mut 0).await?;
+        newest.download(world, path, &mut 0, &mut |_| ()).await?;
         return Ok(path.to_path_buf().into());
     };
     let read: BTreeSet<_> = PagedBase::open(bucket, &before.name).await?.objects().map(|object| object.id).collect();

@@ -5,33 +5,37 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
 use futures::TryStreamExt;
 
 use parking_lot::Mutex;
+use tokio::time::Instant;
 
-use super::Task;
 use super::map::{Map, NewPath};
 use super::root::{Object, ObjectId, ROOT_BYTES_MAX, Root};
-use super::tree::{Link, Unpacker, frames, shorten};
-use crate::access::unpack::Error;
+use super::tree::{LINK_BYTES, Link, Unpacker, frames, shorten};
+use super::{Task, resume};
+use crate::access::unpack::{Error, OnProgress};
+use crate::access::window::Window;
 use crate::archive::timelines::{self, damaged};
 use crate::archive::view::{self, Presence};
-use rqlite_base::world::disk::FREE_MIN;
-use rqlite_base::world::{File, Lane, Open, World};
+use rqlite_base::progress::Meter;
+use rqlite_base::world::disk::ensure_space;
+use rqlite_base::world::{Lane, World};
+use rqlite_db::checksums::incoming::IncomingPages;
 use rqlite_objects::encrypted::{NO_KEY, is_encrypted};
 use rqlite_objects::{self as objects, Bucket};
 use rqlite_store::archive::BaseBackup;
 
-/// Maximum number of objects, and of bytes, that are being downloaded or unpacked at the same time.
-const DOWNLOADS_MAX: usize = 32;
-const BYTES_MAX: u32 = 16 << 20;
+/// Maximum number of objects that are being downloaded or unpacked at the same time. A [`Window`] limits their bytes.
+const DOWNLOADS_MAX: usize = 64;
 
 /// From this size on, a download first checks that all its objects exist.
 const LONG_DOWNLOAD_BYTES: u64 = 64 << 20;
 
 /// Maximum number of lanes that unpack.
-const UNPACKERS_MAX: usize = 4;
+const UNPACKERS_MAX: usize = 8;
 
 /// Maximum number of bytes of neighbouring items that are written at once.
 const WRITE_BYTES: usize = 1 << 20;
@@ -40,6 +44,7 @@ const WRITE_BYTES: usize = 1 << 20;
 const LOST_MAX: usize = 1024;
 
 pub(super) const MISMATCH: &str = "its content doesn't match its checksum";
+const LACKS_PAGES: &str = "its objects lack some pages";
 
 /// A base backup of pages, whose root was read.
 #[derive(Clone)]
@@ -110,7 +115,13 @@ impl PagedBase {
     }
 
     /// Downloads the nodes of the tree into a local [`Map`]. Adds the number of downloaded bytes to `received`.
-    pub(super) async fn load_map(&self, world: &World, new_path: NewPath, received: &mut u64) -> Result<Map, Error> {
+    pub(super) async fn load_map(
+        &self,
+        world: &World,
+        new_path: NewPath,
+        received: &mut u64,
+        on_progress: OnProgress<'_>,
+    ) -> Result<Map, Error> {
         let shape = self.root.shape;
         let top = Link::encode_all(&self.root.top);
         let mut map = Map::new(world.disk.clone(), new_path);
@@ -124,91 +135,143 @@ impl PagedBase {
         for level in (1..=shape.top()).rev() {
             let below = map.clone();
             let output = Arc::new(move |first, nodes: &[u8]| below.write(level - 1, first * shape.fan_out, nodes));
-            self.read_level(world, &map, level, output, received).await?;
+            let items = self.read_objects(world, &map, self.keys(level), output, received, on_progress).await?;
+            self.check_count(level, items)?;
         }
         Ok(Arc::into_inner(map).expect("all jobs have ended"))
     }
 
-    /// Writes the database to the new file `target`. Temporary files are created in the same directory.
-    pub(crate) async fn download(&self, world: &World, target: &Path, received: &mut u64) -> Result<(), Error> {
+    /// Makes `target` the database, with its checksums. If the file exists, only the objects with pages that it lacks
+    /// are fetched. Returns the links, whose files are in the same directory.
+    pub(crate) async fn download(
+        &self,
+        world: &World,
+        target: &Path,
+        received: &mut u64,
+        on_progress: OnProgress<'_>,
+    ) -> Result<Map, Error> {
+        let page_size = self.root.shape.page_size as usize;
+        let page_count = u64::from(self.root.shape.page_count);
+        let size = page_count * page_size as u64;
+        let (disk, path) = (world.disk.clone(), target.to_path_buf());
+        let lane = Lane::start(&*world.lanes, "fetch", ());
+        let opening = lane.call(move |()| {
+            let pages = IncomingPages::open(&*disk, &path)?;
+            let length = pages.file.len()?.min(size);
+            pages.file.set_len(length)?;
+            ensure_space(&*disk, &path, size - length + page_count * (LINK_BYTES + size_of::<u32>()) as u64)?;
+            Ok::<_, io::Error>((Arc::new(pages), length))
+        });
+        let (pages, length) = opening.await?;
         let path = target.to_path_buf();
         let count = AtomicUsize::new(0);
         let random = world.entropy.next_u64();
         let new_path =
             move || Ok(path.with_extension(format!("{random:x}-{}.map", count.fetch_add(1, Ordering::Relaxed))));
-        let map = Arc::new(self.load_map(world, Arc::new(new_path), received).await?);
-        let disk = world.disk.clone();
-        let path = target.to_path_buf();
-        let page_size = u64::from(self.root.shape.page_size);
-        let size = u64::from(self.root.shape.page_count) * page_size;
-        let created = Lane::start(&*world.lanes, "fetch", ())
-            .call(move |()| -> io::Result<Box<dyn File>> {
-                let file = disk.open(&path, Open::CreateNew)?;
-                if disk.free_space(&path)? < size + FREE_MIN {
-                    Err(io::ErrorKind::StorageFull.into())
-                } else {
-                    Ok(file)
-                }
-            })
-            .await;
-        let file = created?;
-        let output = Arc::new(move |first, pages: &[u8]| file.write_at(pages, u64::from(first) * page_size));
-        self.read_level(world, &map, 0, output, received).await
+        let map = Arc::new(self.load_map(world, Arc::new(new_path), received, on_progress).await?);
+        let all = self.keys(0);
+        let keys = if length == 0 {
+            all.clone()
+        } else {
+            resume::lacking(&lane, &self.root, &map, &pages, length, on_progress).await?
+        };
+        if !keys.is_subset(&all) {
+            return Err(damaged(&self.name, &LACKS_PAGES));
+        }
+        let is_whole = keys == all;
+        if !is_whole {
+            *received += all.difference(&keys).map(|key| u64::from(self.root.objects[key].size)).sum::<u64>();
+            on_progress(&format!("continuing an earlier download: {} of {} objects are left", keys.len(), all.len()));
+        }
+        let output =
+            Arc::new(move |first, bytes: &[u8]| pages.write(bytes, u64::from(first) * page_size as u64, page_size));
+        let items = self.read_objects(world, &map, keys, output, received, on_progress).await?;
+        if is_whole {
+            self.check_count(0, items)?;
+        }
+        Ok(Arc::into_inner(map).expect("all jobs have ended"))
     }
 
-    /// Passes all items of `level` to `output`, in any order. `map` has their links.
-    async fn read_level(
+    /// Returns the keys of the objects of a level.
+    fn keys(&self, level: usize) -> BTreeSet<u32> {
+        self.root.objects.iter().filter(|(_, object)| object.level == level).map(|(key, _)| *key).collect()
+    }
+
+    fn check_count(&self, level: usize, items: u32) -> Result<(), Error> {
+        if items == self.root.shape.count(level) { Ok(()) } else { Err(damaged(&self.name, &LACKS_PAGES)) }
+    }
+
+    /// Passes the items in the objects with these `keys` to `output`, in any order, and returns their number. `map` has
+    /// their links.
+    async fn read_objects(
         &self,
         world: &World,
         map: &Arc<Map>,
-        level: usize,
+        keys: BTreeSet<u32>,
         output: Output,
         received: &mut u64,
-    ) -> Result<(), Error> {
-        let objects: Vec<_> = self.root.objects.iter().filter(|(_, object)| object.level == level).collect();
-        let lanes = 0..world.lanes.cores().min(UNPACKERS_MAX).min(objects.len());
-        let lanes: Vec<_> = lanes.map(|_| Lane::start(&*world.lanes, "fetch", Unpacker::new())).collect();
-        let _transfer = (objects.len() > 1).then(|| self.bucket.begin_transfer());
-        let mut objects = objects.into_iter().zip(lanes.iter().cycle());
+        on_progress: OnProgress<'_>,
+    ) -> Result<u32, Error> {
+        let size_of = |key: &u32| u64::from(self.root.objects[key].size);
+        let lanes = 0..world.lanes.cores().min(UNPACKERS_MAX).min(keys.len());
+        let lanes: Vec<_> = lanes.map(|_| Lane::start(&*world.lanes, "fetch", Some(Unpacker::new()))).collect();
+        let _transfer = (keys.len() > 1).then(|| self.bucket.begin_transfer());
+        let mut meter = Meter::of_bytes("downloading", keys.iter().map(size_of).sum());
+        let mut window = Window::new(world);
+        let mut waiting = keys.into_iter().zip(lanes.iter().cycle());
         let mut running = VecDeque::new();
-        let mut bytes = 0;
-        let mut items = 0;
-        loop {
+        let (mut begun, mut done, mut items) = (0, 0, 0);
+        let (key, error) = loop {
             while running.len() < DOWNLOADS_MAX
-                && bytes < BYTES_MAX
-                && let Some(((&key, object), lane)) = objects.next()
+                && begun - done < window.bytes
+                && let Some((key, lane)) = waiting.next()
             {
-                let base = self.clone();
-                let lane = lane.clone();
-                let map = map.clone();
-                let output = output.clone();
-                bytes += object.size;
+                begun += size_of(&key);
                 running.push_back((
-                    object,
-                    Task::start(async move {
-                        let object = &base.root.objects[&key];
-                        let content = match read(&*base.bucket, &object.name(), object.size.into()).await {
-                            Err(Error::Store(objects::Error::Missing(_))) => return Err(object.missing()),
-                            content => content?,
-                        };
-                        lane.call(move |unpacker| base.unpack(key, &content, &map, unpacker, output)).await
-                    }),
+                    key,
+                    Task::start(self.clone().read_object(key, lane.clone(), map.clone(), output.clone())),
                 ));
             }
-            let Some((&Object { id, size, .. }, task)) = running.pop_front() else { break };
-            let outcome = task.outcome().await;
-            if outcome.as_ref().is_err_and(Error::affects_one_object) {
-                self.lost.add(id);
+            let Some((key, task)) = running.pop_front() else { return Ok(items) };
+            match task.outcome().await {
+                Ok((count, took)) => {
+                    items += count;
+                    window.note(size_of(&key), took);
+                }
+                Err(error) => break (key, error),
             }
-            items += outcome?;
-            bytes -= size;
-            *received += u64::from(size);
+            done += size_of(&key);
+            *received += size_of(&key);
+            meter.note(done, &mut *on_progress);
+        };
+        if error.affects_one_object() {
+            self.lost.add(self.root.objects[&key].id);
         }
-        if items == self.root.shape.count(level) {
-            Ok(())
-        } else {
-            Err(damaged(&self.name, &"its objects lack some pages"))
+        // The next download may use the same file, so nothing must be written to it any more.
+        for lane in &lanes {
+            lane.call(|unpacker| *unpacker = None).await;
         }
+        Err(error)
+    }
+
+    /// Returns the number of items in an object, and how long it took to fetch and unpack them.
+    async fn read_object(
+        self,
+        key: u32,
+        lane: Lane<Option<Unpacker>>,
+        map: Arc<Map>,
+        output: Output,
+    ) -> Result<(u32, Duration), Error> {
+        let began = Instant::now();
+        let object = &self.root.objects[&key];
+        let content = match read(&*self.bucket, &object.name(), object.size.into()).await {
+            Err(Error::Store(objects::Error::Missing(_))) => return Err(object.missing()),
+            content => content?,
+        };
+        let unpacking = lane.call(move |unpacker| {
+            self.unpack(key, &content, &map, unpacker.as_mut().ok_or_else(super::stopping)?, output)
+        });
+        Ok((unpacking.await?, began.elapsed()))
     }
 
     /// Passes the items that the root uses in the object `key` to `output`. Returns their number.

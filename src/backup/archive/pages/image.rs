@@ -45,6 +45,9 @@ const EXPECTED_BYTES: u32 = 64 << 20;
 /// Once a reader has waited for this many fetches, the pages that it is likely to read are prefetched.
 const EXPECTED_AFTER: u32 = 8;
 
+/// After this many round trips of any kind, a reader probably walks a whole b-tree.
+const ROUND_TRIPS_MAX: u64 = 100;
+
 /// Once a reader has waited for `SPILL_AFTER` fetches, pages are fetched in blocks of `BLOCK_BYTES`, and kept on the
 /// disk. Transferring such a block takes about as long as a round trip.
 const SPILL_AFTER: u32 = 100;
@@ -92,6 +95,8 @@ struct State {
     /// The pages that a replay is likely to read, and how often a reader has waited for a page.
     expected: Vec<u32>,
     waits: u32,
+    /// How often a reader has waited for anything, also for the links of pages that the local file has.
+    round_trips: u64,
     families: Families,
     /// The page that the current scan has read last. This is kept apart from `previous`, because reads of the b-tree's
     /// interior pages interrupt a scan.
@@ -124,6 +129,7 @@ impl StoredImage {
             spill: None,
             expected: Vec::new(),
             waits: 0,
+            round_trips: 0,
             families: Families::default(),
             scan_last: 0,
             scan_length: 0,
@@ -141,11 +147,12 @@ impl StoredImage {
     }
 
     fn read_page(&self, number: u32, out: &mut [u8]) -> Result<(), Error> {
-        let before = self.state.lock().waits;
+        let before = self.state.lock().round_trips;
         self.find_page(number, out)?;
         let mut siblings = {
             let mut state = self.state.lock();
-            let wants_siblings = state.waits > before.max(EXPECTED_AFTER);
+            let wants_siblings =
+                state.round_trips > before && (state.waits > EXPECTED_AFTER || before > ROUND_TRIPS_MAX);
             state.families.note(number, out, wants_siblings)
         };
         let shape = self.base.root.shape;
@@ -274,6 +281,7 @@ impl StoredImage {
         let (done, signal) = oneshot::channel();
         if !parts.is_empty() && self.requests.send(Request { parts, answer, _done: done }).is_ok() {
             self.place.lanes.wait(signal);
+            self.state.lock().round_trips += 1;
         }
         answered.try_recv().unwrap_or_default()
     }

@@ -15,7 +15,7 @@ use rqlite_db::temporary::TemporaryFile;
 pub(crate) type NewPath = Arc<dyn Fn() -> io::Result<PathBuf> + Send + Sync>;
 
 /// A local copy of the links of a base backup. Its files are removed when it is dropped.
-pub(super) struct Map {
+pub(crate) struct Map {
     disk: Arc<dyn Disk>,
     new_path: NewPath,
     levels: Vec<(Box<dyn File>, TemporaryFile)>,
@@ -36,6 +36,16 @@ impl Map {
             let temporary = TemporaryFile::new(self.disk.clone(), (self.new_path)()?);
             self.levels.push((self.disk.open(temporary.path(), Open::CreateNew)?, temporary));
         }
+        Ok(())
+    }
+
+    pub(super) fn move_to(&mut self, new_path: NewPath) -> io::Result<()> {
+        for (_, temporary) in &mut self.levels {
+            let moved = TemporaryFile::new(self.disk.clone(), new_path()?);
+            self.disk.rename(temporary.path(), moved.path())?;
+            *temporary = moved;
+        }
+        self.new_path = new_path;
         Ok(())
     }
 

@@ -12,6 +12,7 @@ use std::time::{Duration, SystemTime};
 use prost::Message;
 use tempfile::TempDir;
 
+use super::build::ReadPage;
 use super::map::NewPath;
 use super::*;
 use crate::archive::retention::collector::{Collector, Pass};
@@ -217,8 +218,13 @@ impl Site {
 
     async fn download(&self, name: &str) -> Result<Vec<u8>, String> {
         let target = (self.new_path)().unwrap();
-        let downloaded =
-            async { PagedBase::open(&self.bucket, name).await?.download(&self.world, &target, &mut 0).await };
+        let downloaded = async {
+            PagedBase::open(&self.bucket, name)
+                .await?
+                .download(&self.world, &target, &mut 0, &mut |_| ())
+                .await
+                .map(drop)
+        };
         downloaded.await.map(|()| fs::read(&target).unwrap()).map_err(|error| error.to_string())
     }
 
@@ -276,6 +282,12 @@ fn every_base_backup_restores_its_file() {
             }
             for (number, (name, file)) in site.bases.iter().enumerate() {
                 assert!(site.download(name).await.as_ref() == Ok(file), "seed {seed}: {name}");
+                let target = (site.new_path)().unwrap();
+                let other = &site.bases[number.saturating_sub(1)].1;
+                std::fs::write(&target, &other[..other.len() - number * 7]).unwrap();
+                let base = PagedBase::open(&site.bucket, name).await.unwrap();
+                base.download(&site.world, &target, &mut 0, &mut |_| ()).await.unwrap();
+                assert!(std::fs::read(target).unwrap() == *file, "seed {seed}: {name} over another state");
                 let read = site.read_on_demand(site.open(name).await, [1, 97][number % 2], number % 3 == 0).await;
                 assert!(read.as_ref() == Ok(file), "seed {seed}: {name} on demand: {:?}", read.err());
             }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
+use tokio::time::Instant;
 
 use super::Task;
 use super::build::{Batch, Builder, Filled, Plan, ReadPage};
@@ -16,6 +17,7 @@ use super::map::{Map, NewPath};
 use super::root::{Object, ObjectId, Root};
 use super::tree::{FAN_OUT, Packer, hash};
 use crate::access::unpack::Error;
+use crate::access::window::Window;
 use crate::archive::view;
 use rqlite_base::world::lanes::result_of;
 use rqlite_base::world::panics::spawn_contained;
@@ -26,9 +28,6 @@ use rqlite_store::archive::BaseBackup;
 
 /// Size of an object. An object of this size is sent in one request, even after encryption has made it larger.
 const OBJECT_BYTES: usize = 4 << 20;
-
-/// Number of objects that are sent at the same time.
-const UPLOADS_MAX: usize = 4;
 
 /// Maximum number of lanes that compress.
 const PACKERS_MAX: usize = 4;
@@ -45,6 +44,12 @@ pub(crate) struct Predecessor {
 }
 
 impl Predecessor {
+    /// Describes a base backup whose links were downloaded for a recovery, and moves them to new paths.
+    pub(crate) fn of_download(base: &PagedBase, mut map: Map, new_path: NewPath) -> io::Result<Self> {
+        map.move_to(new_path)?;
+        Ok(Self { root: Root::clone(&base.root), map })
+    }
+
     /// Downloads the links of the base backup `name`.
     pub(crate) async fn load(
         world: &World,
@@ -53,7 +58,7 @@ impl Predecessor {
         new_path: NewPath,
     ) -> Result<Self, Error> {
         let base = PagedBase::open(bucket, name).await?;
-        let map = base.load_map(world, new_path, &mut 0).await?;
+        let map = base.load_map(world, new_path, &mut 0, &mut |_| ()).await?;
         Ok(Self { root: Arc::unwrap_or_clone(base.root), map })
     }
 }
@@ -95,7 +100,9 @@ pub(crate) struct Upload {
 struct Sender {
     bucket: Arc<dyn Bucket>,
     directory: String,
-    running: VecDeque<Task<()>>,
+    /// Each upload returns its size and its duration.
+    running: VecDeque<Task<(u64, Duration)>>,
+    window: Window,
     begun: Vec<ObjectId>,
     bytes: usize,
     /// Makes the requests wait for the end of an outage. It is set once so much was sent that starting over would be
@@ -139,6 +146,7 @@ impl Upload {
             directory: directory.into(),
             running: VecDeque::new(),
             begun: Vec::new(),
+            window: Window::new(world),
             bytes: 0,
             transfer: None,
         };
@@ -209,7 +217,7 @@ impl Sender {
         if self.bytes >= OBJECT_BYTES {
             self.transfer.get_or_insert_with(|| self.bucket.begin_transfer());
         }
-        self.wait_until_at_most(UPLOADS_MAX - 1).await?;
+        self.wait_until_at_most(self.window.bytes as usize / OBJECT_BYTES - 1).await?;
         self.begun.push(id);
         self.running.push_back(Task::start(put(self.bucket.clone(), id.name(&self.directory), content.into())));
         Ok(())
@@ -217,15 +225,17 @@ impl Sender {
 
     async fn wait_until_at_most(&mut self, running: usize) -> Result<(), Error> {
         while self.running.len() > running {
-            self.running.pop_front().expect("there are some").outcome().await?;
+            let (size, took) = self.running.pop_front().expect("there are some").outcome().await?;
+            self.window.note(size, took);
         }
         Ok(())
     }
 }
 
 /// Writes an object. Nobody else uses its name, so it needs no condition.
-async fn put(bucket: Arc<dyn Bucket>, name: String, content: Bytes) -> Result<(), Error> {
-    let mut upload = bucket.write(&name, &Labels::new(), Condition::None, content.len() as u64).await?;
+async fn put(bucket: Arc<dyn Bucket>, name: String, content: Bytes) -> Result<(u64, Duration), Error> {
+    let (size, began) = (content.len() as u64, Instant::now());
+    let mut upload = bucket.write(&name, &Labels::new(), Condition::None, size).await?;
     let written = async {
         upload.push(content).await?;
         loop {
@@ -239,5 +249,6 @@ async fn put(bucket: Arc<dyn Bucket>, name: String, content: Bytes) -> Result<()
     if written.is_err() {
         upload.abort().await;
     }
-    Ok(written?)
+    written?;
+    Ok((size, began.elapsed()))
 }

@@ -17,7 +17,7 @@ use rqlite_objects::{self as objects, Bucket};
 /// Maximum number of segments, and of bytes, that are being downloaded or wait for the reader. A larger segment is
 /// streamed when the reader reaches it.
 const SEGMENTS_MAX: usize = 64;
-const BYTES_MAX: u64 = 8 << 20;
+const BYTES_MAX: u64 = 24 << 20;
 
 type Download = Subtask<Result<Vec<Bytes>, objects::Error>>;
 

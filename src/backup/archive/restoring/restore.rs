@@ -11,33 +11,31 @@ use super::prefetch::Prefetch;
 use super::recovery_point::CLOCK_SKEW_MAX;
 pub use super::recovery_point::RecoveryPoint;
 use crate::access::store_errors;
+pub use crate::access::unpack::OnProgress;
 use crate::access::unpack::{Error, unpack};
+use crate::archive::pages::{Downloaded, PagedBase, Place, StoredImage};
 pub use crate::archive::pages::{LocalPages, LostObjects};
-use crate::archive::pages::{PagedBase, Place, StoredImage};
 use crate::archive::timelines::{self, BaseTimes, Indexed, SegmentReader, Timeline};
 use crate::archive::view::ranges::{self, Range, Unreadable, ranges_of};
 use crate::manifest;
 use crate::recovery::restore_error::RestoreError;
 use rqlite_base::go::time::rfc3339;
+use rqlite_base::progress::Meter;
 use rqlite_base::world::{UnixTime, World};
+use rqlite_db::checksums::incoming;
 use rqlite_db::past::DatabaseFile;
 use rqlite_objects::{self as objects, Bucket, Http, ListedObject, Location};
 use rqlite_store::archive::{Archived, BaseBackup};
 use rqlite_store::course::{Course, Narrowed, Steered};
+use rqlite_store::load::DOWNLOAD;
 use rqlite_store::points::DatedEntry;
 use rqlite_store::replay::{self, Replay};
 
 /// Maximum number of base backups that are skipped because they need an object that is lost.
 const PASSED_OVER_MAX: usize = 48;
 
-/// After this many entries, the progress is reported.
-const ENTRIES_PER_REPORT: u64 = 10_000;
-
 /// Number of base backups whose headers are read concurrently.
 const BATCH_SIZE: usize = 16;
-
-/// Receives progress messages, one line at a time.
-pub type OnProgress<'a> = &'a mut (dyn FnMut(&str) + Send);
 
 /// Finds the timeline that has the recovery point. Fails if one of the `unreadable` timelines may cover the same time.
 fn choose<'a>(
@@ -85,6 +83,8 @@ pub struct Restored {
     /// Why the last base backup before the recovery point was skipped, if it was.
     pub(crate) passed_over: Option<String>,
     pub(crate) narrowed: Option<Narrowed>,
+    /// The base backup, if all its pages were downloaded.
+    pub(crate) downloaded: Option<Downloaded>,
 }
 
 /// How the pages of a base backup are read.
@@ -146,6 +146,7 @@ struct Opened {
     file: DatabaseFile,
     /// Set if the base backup's pages are fetched on demand.
     on_demand: Option<(PagedBase, Arc<StoredImage>)>,
+    downloaded: Option<Downloaded>,
 }
 
 impl Replaying<'_> {
@@ -293,8 +294,10 @@ impl Replaying<'_> {
             };
             (self.on_progress)(&error.to_string());
             failure.get_or_insert(unread(error));
-            // The file may not exist. If it can't be removed, the next download reports that.
-            let _ = self.world.disk.remove(path);
+            // A download of an older base backup reuses the pages so far, but a layer needs a new file.
+            if matches!(self.access, Access::OnDemand { .. }) {
+                let _ = self.world.disk.remove(path);
+            }
         }
         if let Some((base, name)) = incomplete.into_iter().next() {
             return Ok((self.open_pages(name, base, path).await??, failure));
@@ -327,7 +330,9 @@ impl Replaying<'_> {
             // The base backup existed just now, so retention has removed it. Retention removes the older ones first, so
             // there is no point in trying them.
             Err(error @ Error::Store(objects::Error::Missing(_))) => Err(unread(error)),
-            fetched => Ok(fetched.map(|_| Opened { base, file: path.to_path_buf().into(), on_demand: None })),
+            fetched => {
+                Ok(fetched.map(|_| Opened { base, file: path.to_path_buf().into(), on_demand: None, downloaded: None }))
+            }
         }
     }
 
@@ -347,14 +352,19 @@ impl Replaying<'_> {
             let place = Place { lanes, local: local.clone(), disk, spill };
             let image = Arc::new(StoredImage::open(paged.clone(), place));
             let file = DatabaseFile::over(image.clone(), &*self.world.disk, path.into())?;
-            return Ok(Ok(Opened { base, file, on_demand: Some((paged, image)) }));
+            return Ok(Ok(Opened { base, file, on_demand: Some((paged, image)), downloaded: None }));
         }
         let downloaded = async {
             // Check first that all objects exist, so that a long download doesn't fail at its last object.
             paged.check_listed().await?;
-            paged.download(self.world, path, self.received).await
+            paged.download(self.world, path, self.received, self.on_progress).await
         };
-        Ok(downloaded.await.map(|()| Opened { base, file: path.to_path_buf().into(), on_demand: None }))
+        Ok(downloaded.await.map(|map| Opened {
+            base,
+            file: path.to_path_buf().into(),
+            on_demand: None,
+            downloaded: Some(Downloaded { base: paged, map }),
+        }))
     }
 
     /// Restores `point`: opens the last of `bases` before it, and applies the entries of `timeline` up to it. `end` is
@@ -374,8 +384,13 @@ impl Replaying<'_> {
             let directory =
                 if tried.is_empty() { self.directory.into() } else { self.directory.join(tried.len().to_string()) };
             self.world.disk.create_dir(&directory)?;
-            let path = directory.join("base.sqlite");
-            let (Opened { base, file, on_demand }, skipped) = self.fetch_base(timeline, &names, &path).await?;
+            let path = directory.join(DOWNLOAD);
+            let (Opened { base, file, on_demand, downloaded }, skipped) =
+                self.fetch_base(timeline, &names, &path).await?;
+            if matches!(self.access, Access::OnDemand { .. }) {
+                // Nobody keeps the checksums up to date in the states of an undo.
+                incoming::discard(&*self.world.disk, &path)?;
+            }
             if base.index < end.index
                 && let Some((paged, image)) = &on_demand
             {
@@ -393,7 +408,7 @@ impl Replaying<'_> {
             let error = match replayed.await {
                 Ok(restored) => {
                     on_demand.inspect(|(_, image)| image.expect_replay(None));
-                    return Ok(Restored { passed_over: skipped.map(|why| why.to_string()), ..restored });
+                    return Ok(Restored { passed_over: skipped.map(|why| why.to_string()), downloaded, ..restored });
                 }
                 // SQLite only reports that a page can't be read, so the error of the image is preferred if there is
                 // one.
@@ -437,6 +452,7 @@ impl Replaying<'_> {
             index,
             time,
             passed_over: None,
+            downloaded: None,
             narrowed,
         })
     }
@@ -462,6 +478,7 @@ impl Replaying<'_> {
             self.bucket,
             stream::iter(first.map(|object| Ok(Indexed { index: 0, object }))).chain(listing).boxed(),
         );
+        let mut meter = Meter::new("replaying the log".into(), upto.saturating_sub(base));
         let mut expected = base + 1;
         let mut listed = None;
         while state.next.is_none() && state.last.index < end {
@@ -505,9 +522,8 @@ impl Replaying<'_> {
                 };
                 expected = entry.index + 1;
                 *self.received += entry.command.as_ref().map_or(0, |command| command.len() as u64);
-                if state.take(entry).await? && state.last.index.is_multiple_of(ENTRIES_PER_REPORT) {
-                    let DatedEntry { index, time } = state.last;
-                    (self.on_progress)(&format!("applied log entry {index} of {}", rfc3339(Some(time))));
+                if state.take(entry).await? {
+                    meter.note(state.last.index - base, &mut *self.on_progress);
                 }
             }
         }

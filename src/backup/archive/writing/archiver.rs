@@ -15,7 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
-use crate::archive::pages::{ObjectId, Predecessor};
+use crate::archive::pages::{Inheritance, LastPages, ObjectId};
 use crate::archive::retention::collector::Collector;
 use crate::archive::settings::ArchiveSettings;
 use crate::archive::timelines;
@@ -64,6 +64,7 @@ pub type Archiver = Publisher<LogArchive>;
 /// The job of the publisher that writes the log archive.
 pub struct LogArchive {
     pub(crate) settings: ArchiveSettings,
+    pub(crate) inheritance: Inheritance,
     /// Requests to check the newest base backup, and the segments after it.
     pub(crate) checks: Requests,
     /// A base backup is due at once, unless the newest one contains the change with this index.
@@ -140,23 +141,7 @@ pub struct ArchiveMemory {
     pub has_tried: bool,
     /// The name of the first base backup of the last timeline that this process has begun.
     pub(crate) first_base: Option<String>,
-    pub(crate) pages: PagesMemory,
-}
-
-/// What a leader remembers from one base backup of pages to the next.
-#[derive(Default)]
-pub(crate) struct PagesMemory {
-    pub last: Option<LastPages>,
-    /// Whether the last attempt has failed.
-    pub has_failed: bool,
-}
-
-pub(crate) struct LastPages {
-    pub name: String,
-    pub base: Predecessor,
-    /// See `Changes::until`.
-    pub changes: u64,
-    pub hashed_at: Instant,
+    pub(crate) pages: Option<LastPages>,
 }
 
 /// Where this leader continues the timeline.
@@ -203,9 +188,10 @@ pub(crate) fn backoff_until(began: Instant, times: u32) -> Instant {
 }
 
 impl LogArchive {
-    pub(crate) fn new(settings: ArchiveSettings) -> Self {
+    pub(crate) fn new(settings: ArchiveSettings, inheritance: Inheritance) -> Self {
         Self {
             settings,
+            inheritance,
             checks: Requests::default(),
             wanted_change: AtomicU64::new(0),
             archive_status: Mutex::default(),
@@ -225,7 +211,7 @@ impl Archiver {
             first_base_after: Instant::now(),
             has_tried: false,
             first_base: None,
-            pages: PagesMemory::default(),
+            pages: None,
         };
         self.run(every, self.check_interval(), memory).await;
     }
@@ -353,13 +339,13 @@ impl Archiver {
         memory: &mut ArchiveMemory,
     ) -> Result<(), RoundError> {
         let bucket = self.bucket()?;
-        let mut at = match memory.position.take().filter(|at| at.timeline == progress.timeline) {
+        let known = memory.position.take().filter(|at| at.timeline == progress.timeline);
+        let is_resuming = known.is_none();
+        let mut at = match known {
             Some(at) if now.abs_diff(at.compared) < self.scan_interval() => at,
             known => {
                 let mut found = self.find(&*bucket, progress, memory).await?;
-                if known.is_none() {
-                    self.world.chaos.note(Event::TimelineEndFound);
-                }
+
                 if let Some(known) = known.filter(|at| at.timeline == found.timeline) {
                     found.work = known.work;
                     found.latest = found.latest.max(known.latest);
@@ -371,6 +357,9 @@ impl Archiver {
         if self.keeper.is_due() {
             // Archiving the writes matters more than the manifest, so the round continues if this fails.
             self.keeper.try_update().await;
+        }
+        if is_resuming {
+            self.world.chaos.note(Event::TimelineEndFound);
         }
         if progress.fingerprint_since > at.base.index {
             // The SQLite fingerprint has changed. Later entries can't be replayed on the base backups of this timeline,
@@ -386,6 +375,15 @@ impl Archiver {
             self.store.archive().set_archived(None, at.next - 1, Some(now)).await?;
         }
         self.upload_log(&*bucket, &mut at, progress.changed, Some(now)).await?;
+        if at.next <= progress.changed {
+            // A large load has ended the timeline.
+            let progress = &ArchiveProgress { timeline: at.timeline.clone(), ..progress.clone() };
+            at = self
+                .begin(&*bucket, progress, TimelineEntry { timeline: at.timeline, index: at.next - 1 }, memory)
+                .await?;
+            // The writes during that upload shouldn't wait for another interval.
+            self.store.archive().wake();
+        }
         self.record_complete(&at, now);
         let began = Instant::now();
         if began >= memory.base_after && self.needs_base(&at, progress) {
@@ -509,7 +507,7 @@ impl Job for Archiver {
     fn forget(memory: &mut ArchiveMemory) {
         memory.position = None;
         memory.has_tried = false;
-        memory.pages = PagesMemory::default();
+        memory.pages = None;
     }
 
     fn removed_message(name: &str) -> String {

@@ -13,11 +13,9 @@ use std::time::Duration;
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout_at};
 
-use super::archiver::{
-    ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, LastPages, PagesMemory, TimelineCursor, backoff_until, place_of,
-};
+use super::archiver::{ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, TimelineCursor, backoff_until, place_of};
 use crate::access::pending_object::sweep;
-use crate::archive::pages::{PagedBase, Predecessor, ReadPage, Request, Source, Upload};
+use crate::archive::pages::{LastPages, PagedBase, Predecessor, Request, Source, Upload};
 use crate::archive::timelines::{self, Indexed, Timeline};
 use crate::leader::publisher_status::QUORUM_TIMEOUT;
 use crate::leader::round_error::RoundError;
@@ -240,7 +238,7 @@ impl Archiver {
         &self,
         bucket: &dyn Bucket,
         at: &mut TimelineCursor,
-        memory: &mut PagesMemory,
+        memory: &mut Option<LastPages>,
     ) -> Result<bool, RoundError> {
         let (mut base, backup) = self.store.archive().base_backup(QUORUM_TIMEOUT).await?;
         if base.timeline != at.timeline || base.fingerprint_since > at.base.index {
@@ -250,6 +248,9 @@ impl Archiver {
         // of this disk has continued the timeline, this upload fails, because the segment's name is taken.
         let behind = self.store.archive().set_archived(None, at.next - 1, None).await?;
         self.upload_log(bucket, at, behind, None).await?;
+        if at.next <= behind {
+            return Ok(false);
+        }
         base.previous = at.previous.clone();
         base.latest = base.latest.max(mem::take(&mut at.latest));
         let began = self.world.clock.now();
@@ -280,7 +281,7 @@ impl Archiver {
         base: &BaseBackup,
         content: BaseContent,
         mut purpose: Purpose<'_>,
-        memory: &mut PagesMemory,
+        memory: &mut Option<LastPages>,
     ) -> Result<String, RoundError> {
         let _upload = self.note_base_upload();
         // A crash may have left an unfinished upload of a base backup, also in the directory of a timeline that was
@@ -290,9 +291,7 @@ impl Archiver {
         match content {
             BaseContent::Whole(backup) => self.upload_whole(bucket, directory, base, *backup, &mut purpose).await,
             BaseContent::Pages(pages) => {
-                let uploaded = Box::pin(self.upload_pages(bucket, directory, base, pages, &mut purpose, memory)).await;
-                memory.has_failed = uploaded.is_err();
-                uploaded
+                Box::pin(self.upload_pages(bucket, directory, base, pages, &mut purpose, memory)).await
             }
         }
     }
@@ -326,38 +325,30 @@ impl Archiver {
         bucket: &dyn Bucket,
         directory: &str,
         base: &BaseBackup,
-        BasePages { pin, image, changes, running }: BasePages,
+        BasePages { pin, changes, running }: BasePages,
         purpose: &mut Purpose<'_>,
-        memory: &mut PagesMemory,
+        memory: &mut Option<LastPages>,
     ) -> Result<String, RoundError> {
         let mut attended = Attended { logged: Instant::now(), checked: Instant::now() };
         let before = match purpose {
             Purpose::First(_) => self.inherited(base).await?,
             Purpose::Later(at) => Some(at.base_name.clone()).filter(|name| timelines::is_paged(name)),
         };
-        let page_size = image.page_size() as u32;
-        let page_count = image.page_count();
-        // The image is cheaper, but becomes invalid if very much is written while it is open. The pin stays valid, so
-        // it is used for long uploads and after a failure.
-        let read_page: ReadPage = if matches!(purpose, Purpose::First(_)) || before.is_none() || memory.has_failed {
-            drop(image);
-            Box::new(move |number, page| {
-                pin.skip_to(u64::from(number) * u64::from(page_size));
-                pin.read(page.len()).map(|read| page.copy_from_slice(&read))
-            })
-        } else {
-            drop(pin);
-            Box::new(move |number, page| image.read(number + 1, page))
-        };
+        let page_size = pin.page_size as u32;
+        let page_count = (pin.size / u64::from(page_size)) as u32;
+        let read_page =
+            Box::new(move |number, page: &mut [u8]| pin.read_at(page, u64::from(number) * u64::from(page_size)));
         let mut source = Source { page_size, page_count, changed: None, reads_all: true, read_page };
         let objects: Arc<dyn Bucket> = self.background_bucket()?.into();
         let past = self.store.archive().recent_past().clone();
         let new_path = Arc::new(move || past.scratch_path());
         let mut hashed_at = Instant::now();
-        let predecessor = match (memory.last.take().filter(|last| Some(&last.name) == before.as_ref()), &before) {
+        let last = memory.take().or(self.job.inheritance.0.lock().take());
+        let predecessor = match (last.filter(|last| Some(&last.name) == before.as_ref()), &before) {
             (Some(last), _) => {
                 let pages = if last.changes == changes.since { changes.pages } else { None };
-                source.changed = pages.map(|pages| pages.iter().map(|page| page - 1).collect::<PageSet>());
+                source.changed = pages
+                    .map(|pages| pages.iter().chain(last.replayed.iter()).map(|page| page - 1).collect::<PageSet>());
                 if source.changed.is_some() && last.hashed_at.elapsed() < FULL_HASH_INTERVAL {
                     source.reads_all = false;
                     hashed_at = last.hashed_at;
@@ -414,8 +405,13 @@ impl Archiver {
         let pushed = pending.push(root).await;
         match pending.finish(pushed).await {
             Ok(()) => {
-                memory.last =
-                    Some(LastPages { name: name.clone(), base: predecessor, changes: changes.until, hashed_at })
+                *memory = Some(LastPages {
+                    name: name.clone(),
+                    base: predecessor,
+                    replayed: PageSet::default(),
+                    changes: changes.until,
+                    hashed_at,
+                })
             }
             // The root exists despite the error: only the response was lost, or another leader has stored the same
             // state with other objects.
@@ -497,6 +493,10 @@ impl Archiver {
         let progress = self.store.archive().archive_progress(QUORUM_TIMEOUT).await?;
         if progress.timeline == at.timeline && progress.fingerprint_since <= at.base.index {
             self.upload_log(bucket, at, progress.changed, Some(now)).await?;
+            if at.next <= progress.changed {
+                // A load has ended the timeline, and the next one is more urgent than this base backup.
+                return Err(RoundError::Early);
+            }
             self.record_complete(at, now);
             self.health().error = None;
         }

@@ -13,6 +13,7 @@ use crate::archive::timelines;
 use crate::leader::publisher_status::QUORUM_TIMEOUT;
 use crate::leader::round_error::RoundError;
 use rqlite_base::world::{Lane, UnixTime};
+use rqlite_db::command::ends_timeline;
 use rqlite_objects::{self as objects, Bucket, Labels};
 use rqlite_store::archive::Archived;
 use rqlite_store::points::EntryId;
@@ -26,6 +27,7 @@ const SEGMENTS_PER_REPORT: u32 = 16;
 
 impl Archiver {
     /// Uploads the entries up to `upto`, which has a command, and records the progress in the cluster.
+    /// Stops before a load that [ends the timeline](ends_timeline), which leaves `at` short of `upto`.
     /// `asked_at` is a time at which there was no later write yet.
     pub(crate) async fn upload_log(
         &self,
@@ -36,7 +38,7 @@ impl Archiver {
     ) -> Result<(), RoundError> {
         let mut segments = 0;
         let place = place_of(&at.timeline)?;
-        while at.next <= upto {
+        while at.next <= upto && !self.ends_before(at.next).await {
             self.recorder.announce(&place, upto).await?;
             let (last, latest) = self.upload_segment(bucket, at, upto).await?;
             at.segment = Some(at.next);
@@ -52,6 +54,11 @@ impl Archiver {
             }
         }
         Ok(())
+    }
+
+    async fn ends_before(&self, index: u64) -> bool {
+        let entry = self.store.archive().archived(index, index).await.next().await;
+        entry.and_then(|entry| entry.ok()?.command).is_some_and(|command| ends_timeline(&command))
     }
 
     /// Uploads as many entries as fit into a segment. Returns the last one, and the latest time of any.
@@ -75,6 +82,9 @@ impl Archiver {
             let mut is_complete = false;
             while !is_complete && let Some(entry) = entries.next().await {
                 let entry = entry?;
+                if entry.command.as_ref().is_some_and(ends_timeline) {
+                    break;
+                }
                 let head = entry.head(self.store.log().outcome(entry.index));
                 let command = entry.command.as_deref().unwrap_or_default();
                 for piece in [&head[..]].into_iter().chain(command.chunks(CHUNK_BYTES)) {

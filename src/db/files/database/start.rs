@@ -107,6 +107,7 @@ impl Database {
             copy_failed: Arc::default(),
             has_durable_wal_name: false,
             past: None,
+            changed: Default::default(),
             checksums,
             replaced: None,
             damage: report,

@@ -75,8 +75,13 @@ pub(crate) fn open_private(
     base: &str,
     role: Role,
 ) -> Result<Connection, SqlError> {
+    with_private(file, base, |vfs| Connection::open(path, vfs, role))
+}
+
+/// Calls `open` with the name of a VFS whose next main database is `file`.
+pub(super) fn with_private<T>(file: Arc<Mutex<PrivateFile>>, base: &str, open: impl FnOnce(&str) -> T) -> T {
     OPENING.set(Some(file));
-    let connection = Connection::open(path, register(base, Form::PrivateFiles), role);
+    let connection = open(register(base, Form::PrivateFiles));
     OPENING.take();
     connection
 }

@@ -2,12 +2,12 @@
 //! and full-text indexes.
 //!
 //! `integrity_check` looks up each row in each index, which reads pages in random order. This check instead reads the
-//! table and the index once each, sequentially, and compares checksums of the expected and the actual entries. That is
+//! table and each index once, sequentially, and compares checksums of the expected and the actual entries. That is
 //! equivalent: if the index is sorted and has exactly the expected entries, each look-up would succeed.
 
 use std::hash::RandomState;
 
-use rusqlite::scans::{self, Item, Kind};
+use rusqlite::scans::{self, Item, Kind, Sum};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, ffi};
 
@@ -21,15 +21,29 @@ pub(super) fn needs_check(item: &Item) -> bool {
     !matches!(item.kind, Kind::Check | Kind::VirtualColumn)
 }
 
-/// Checks one item. It is skipped if it needs a function or a collation that this program doesn't have.
-pub(super) fn check(connection: &Connection, item: &Item) -> Result<Findings, Defect> {
+/// Checks the items of one table.
+pub(super) fn check(connection: &Connection, items: &[Item]) -> Result<Findings, Defect> {
+    // The hash key is random, so the file's author can't construct a collision. Different entries have the same sum
+    // only once in 2^64 times.
+    let key = RandomState::new();
+    let indexes: Vec<&Item> = items.iter().filter(|item| item.kind == Kind::Index).collect();
+    let mut sums = scans::sum_rows(connection, &indexes, &key).into_iter();
+    items.iter().try_fold(Findings::default(), |all, item| {
+        let differs = match item.kind {
+            Kind::Index => index_differs(connection, item, sums.next().expect("each index has a sum"), &key),
+            Kind::PrimaryKey => scans::sum_entries(connection, item, &key).map(|_| false),
+            Kind::StoredColumn => scans::is_violated(connection, item),
+            Kind::FullText => Ok(full_text_differs(connection, item).unwrap_or(false)),
+            Kind::Check | Kind::VirtualColumn => Ok(false),
+        };
+        Ok(all.and(judge(connection, item, differs)?))
+    })
+}
+
+/// Says what the outcome of a comparison means. An item is skipped if it needs a function or a collation that this
+/// program doesn't have.
+fn judge(connection: &Connection, item: &Item, differs: rusqlite::Result<bool>) -> Result<Findings, Defect> {
     let mut findings = Findings::default();
-    let differs = match item.kind {
-        Kind::Index | Kind::PrimaryKey => index_differs(connection, item),
-        Kind::StoredColumn => scans::is_violated(connection, item),
-        Kind::FullText => Ok(full_text_differs(connection, item).unwrap_or(false)),
-        Kind::Check | Kind::VirtualColumn => Ok(false),
-    };
     match differs {
         Ok(false) => {}
         Ok(true) if item.is_computed => findings.stale.push(item.clone()),
@@ -55,15 +69,15 @@ pub(super) fn check(connection: &Connection, item: &Item) -> Result<Findings, De
     Ok(findings)
 }
 
-fn index_differs(connection: &Connection, index: &Item) -> rusqlite::Result<bool> {
-    // The hash key is random, so the file's author can't construct a collision. Different entries have the same sum
-    // only once in 2^64 times.
-    let key = RandomState::new();
-    let entries = scans::sum_entries(connection, index, &key)?;
-    if index.kind == Kind::PrimaryKey {
-        return Ok(false);
-    }
-    let rows = scans::sum_rows(connection, index, &key)?;
+/// Compares the entries of an index with those that the `rows` of its table call for.
+fn index_differs(
+    connection: &Connection,
+    index: &Item,
+    rows: rusqlite::Result<Sum>,
+    key: &RandomState,
+) -> rusqlite::Result<bool> {
+    let entries = scans::sum_entries(connection, index, key)?;
+    let rows = rows?;
     if entries == rows || index.is_computed || entries.count != rows.count {
         return Ok(entries != rows);
     }

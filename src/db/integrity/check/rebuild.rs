@@ -15,6 +15,7 @@ use super::{CheckError, Defect, Findings, display_name, one_line, open_untrusted
 use crate::SqlError;
 use crate::binding::connection::CACHE_BYTES;
 use crate::binding::statement::Statement;
+use crate::integrity::checksums::incoming;
 use crate::setup::sqlite_version;
 use rqlite_base::sql::identifier_bytes;
 use rqlite_base::world::Disk;
@@ -22,6 +23,7 @@ use rqlite_base::world::Disk;
 /// Rebuilds the items that the check has found stale in the file at `path`, and returns a message for each. The file
 /// must be a temporary copy, because it is written without a journal, and is damaged after an error.
 pub fn rebuild(disk: &dyn Disk, path: &Path, findings: &Findings) -> Result<Vec<String>, CheckError> {
+    incoming::discard(disk, path).map_err(super::unreadable)?;
     watch_faults(|| {
         let connection = open_untrusted(path, disk.sqlite_vfs())?;
         allow_writes(&connection)?;

@@ -84,12 +84,33 @@ pub fn items(connection: &Connection) -> Result<Vec<Item>> {
 ///
 /// Errors: `SQLITE_CORRUPT` if an entry is malformed or out of order, or if a UNIQUE index has a key twice.
 pub fn sum_entries(connection: &Connection, index: &Item, key: &impl BuildHasher) -> Result<Sum> {
-    Scan::prepare(connection, index, true)?.sum(key)
+    let mut scan = Scan::prepare(connection, index, true)?;
+    let mut sum = Sum::default();
+    while scan.step()? {
+        scan.add_row(&mut sum, key)?;
+    }
+    Ok(sum)
 }
 
-/// Computes the checksum of the entries that an index should have, according to the rows of its table.
-pub fn sum_rows(connection: &Connection, index: &Item, key: &impl BuildHasher) -> Result<Sum> {
-    Scan::prepare(connection, index, false)?.sum(key)
+/// Computes, for each of the `indexes` of one table, the checksum of the entries that it should have according to the
+/// table's rows. The scans advance in step and share SQLite's cache, so the table is read once.
+pub fn sum_rows(connection: &Connection, indexes: &[&Item], key: &impl BuildHasher) -> Vec<Result<Sum>> {
+    let begin = |index: &&Item| Ok((Scan::prepare(connection, index, false)?, Sum::default()));
+    let mut scans: Vec<Result<(Scan<'_>, Sum)>> = indexes.iter().map(begin).collect();
+    let mut has_row = true;
+    while std::mem::take(&mut has_row) {
+        for running in &mut scans {
+            let Ok((scan, sum)) = running else { continue };
+            let added = scan.step().and_then(|is_row| {
+                has_row |= is_row;
+                if is_row && !scan.is_left_out() { scan.add_row(sum, key) } else { Ok(()) }
+            });
+            if let Err(error) = added {
+                *running = Err(error);
+            }
+        }
+    }
+    scans.into_iter().map(|ended| ended.map(|(_, sum)| sum)).collect()
 }
 
 /// Whether any row violates a [`Kind::Check`], or has a value in a [`Kind::StoredColumn`] that differs from the result
@@ -126,19 +147,25 @@ impl<'a> Scan<'a> {
         }
     }
 
-    fn sum(mut self, key: &impl BuildHasher) -> Result<Sum> {
+    fn columns(&self) -> std::ops::Range<c_int> {
         // SAFETY: the statement is prepared.
-        let columns = unsafe { ffi::sqlite3_column_count(self.statement) };
-        let mut sum = Sum::default();
-        while self.step()? {
-            let mut hasher = key.build_hasher();
-            for column in 0..columns {
-                // SAFETY: the statement has a row with this column, and no other thread uses the connection.
-                unsafe { hash(ffi::sqlite3_column_value(self.statement, column), &mut hasher)? };
-            }
-            sum = Sum { count: sum.count + 1, hash: sum.hash.wrapping_add(hasher.finish()) };
+        0..unsafe { ffi::sqlite3_data_count(self.statement) }
+    }
+
+    /// Whether a partial index has no entry for the current row.
+    fn is_left_out(&self) -> bool {
+        // SAFETY: the statement has a row with this column.
+        self.columns().all(|column| unsafe { ffi::sqlite3_column_type(self.statement, column) } == ffi::SQLITE_NULL)
+    }
+
+    fn add_row(&self, sum: &mut Sum, key: &impl BuildHasher) -> Result<()> {
+        let mut hasher = key.build_hasher();
+        for column in self.columns() {
+            // SAFETY: the statement has a row with this column, and no other thread uses the connection.
+            unsafe { hash(ffi::sqlite3_column_value(self.statement, column), &mut hasher)? };
         }
-        Ok(sum)
+        *sum = Sum { count: sum.count + 1, hash: sum.hash.wrapping_add(hasher.finish()) };
+        Ok(())
     }
 
     fn error(&self, code: c_int) -> Error {

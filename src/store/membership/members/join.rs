@@ -199,7 +199,9 @@ impl Members {
     /// (`docs/design/hazards.md#h12`).
     async fn wait_for_purge(&self, deadline: Instant) -> Result<(), Error> {
         let void = self.raft.machine.call(|machine| machine.applied().discarded_by_boot).await;
-        while self.raft.state().purged() < void {
+        while let Some(void) = void.filter(|void| self.raft.state().purged() < Some(*void)) {
+            // A node that was a follower during a recovery hasn't begun that purge yet.
+            let _ = self.raft.purge_before_boot(void.index, deadline - Instant::now()).await;
             pause_before(deadline).await?;
         }
         Ok(())

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::change::{Change, is_other, promoted, update};
 use super::{Error, Member, Members, POLL_INTERVAL};
 use crate::Store;
+use rqlite_raft::reports::Report;
 use rqlite_raft::types::{Node, NodeId};
 
 /// A joining node gets its vote once it is at most this many entries behind. It receives the rest as a voter.
@@ -53,7 +54,10 @@ pub fn promote(store: Store) -> BoxFuture<'static, ()> {
             }
             // Promote no node until the backup is restored. A node that has joined knows nothing of `-auto-restore`: if
             // it became the leader, it would accept writes instead of restoring the backup.
-            let Some(id) = members.next_voter().filter(|_| !store.consistency().awaits_backup()) else { continue };
+            let booted = store.parts.observed.lock().booted_index;
+            let Some(id) = members.next_voter(booted).filter(|_| !store.consistency().awaits_backup()) else {
+                continue;
+            };
             let promoted =
                 members.change(Instant::now() + CHANGE_TIMEOUT, |membership| Ok(promoted(membership, &id))).await;
             match promoted {
@@ -121,13 +125,19 @@ impl Members {
     }
 
     /// Returns a member that is to get its vote and has caught up.
-    fn next_voter(&self) -> Option<NodeId> {
+    ///
+    /// `booted` is the index of a recovery or a boot, or 0. Its file isn't in the log, and most voters must have it.
+    fn next_voter(&self, booted: u64) -> Option<NodeId> {
         if !self.leadership.is_leader() {
             return None;
         }
         let state = self.raft.state();
         let last = self.raft.log.last().map_or(0, |id| id.index);
-        let mut waiting = state.followers().filter(|other| other.node.wants_vote && !other.is_voter);
+        let has_file = |report: Report| !report.is_waiting && report.applied.is_none_or(|applied| applied >= booted);
+        let mut waiting = state
+            .followers()
+            .filter(|other| other.node.wants_vote && !other.is_voter)
+            .filter(|other| booted == 0 || self.raft.network.reports.of(other.id.as_str()).is_some_and(has_file));
         let next = waiting.find(|other| other.matched.is_some_and(|matched| matched + LAG_MAX >= last));
         next.map(|next| next.id.clone())
     }

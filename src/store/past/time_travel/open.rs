@@ -8,6 +8,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use super::{DatabaseCopy, FILE, RestoredPoint, TimeTravel};
 use crate::Error;
+use crate::transfers::upload::Copies;
 use rqlite_base::world::{Lane, UnixTime};
 use rqlite_db::check;
 use rqlite_db::command::LoadContent;
@@ -33,7 +34,7 @@ impl TimeTravel {
     {
         let permit = Arc::new(permit);
         let file = self.temporaries.file("upload");
-        let received = self.uploads.receive(body, announced, file.path().into()).await?;
+        let received = self.uploads.receive(body, announced, Copies::One, file.path().into()).await?;
         let received = received.ok_or_else(|| Error::InvalidData("the file is empty".into()))?;
         let (file, received) = self.uploads.convert(file, received, encoding, permit.clone()).await?;
         if received.content == LoadContent::Database {

@@ -14,7 +14,7 @@ use futures::{Stream, StreamExt, stream};
 use tokio::sync::OwnedSemaphorePermit;
 
 use super::{Loads, refusal};
-use crate::transfers::upload::{BodyKind, HEADER, body_kind};
+use crate::transfers::upload::{BodyKind, Copies, HEADER, body_kind};
 use crate::{Error, draw_id};
 use rqlite_base::world::{Lane, spawn};
 use rqlite_db::check;
@@ -69,7 +69,8 @@ impl Loads {
         let file = self.temporaries.file("boot");
         let path = file.path().to_path_buf();
         let body = stream::iter([Ok(Bytes::from(head))]).chain(body);
-        let received = self.uploads.receive(body, announced, path.clone()).await?.expect("the body has a header");
+        let received =
+            self.uploads.receive(body, announced, Copies::One, path.clone()).await?.expect("the body has a header");
         assert_eq!(received.content, LoadContent::Database, "other content was refused above");
         let sha256 = received.sha256;
         let permit = Arc::new(permit);

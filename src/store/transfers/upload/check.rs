@@ -68,6 +68,16 @@ impl Uploads {
         Ok(Checked { warnings, was_changed })
     }
 
+    /// Rebuilds what another SQLite has computed differently, in a file that is known to be as that SQLite wrote it.
+    pub(crate) async fn rebuild_intact(&self, path: &Path) -> Result<(), Error> {
+        let (disk, path) = (self.world.disk.clone(), path.to_path_buf());
+        let lane = Lane::background(&*self.world.lanes, "check", ());
+        for warning in lane.call(move |()| check::adapt(&*disk, &path, true)).await.map_err(refusal)? {
+            tracing::warn!("check of a database file: {warning}");
+        }
+        Ok(())
+    }
+
     async fn find(&self, path: &Path, permit: impl Clone + Send + 'static) -> Result<Findings, Error> {
         check::check_on_lanes(&self.world, path, permit).await.map_err(refusal)
     }

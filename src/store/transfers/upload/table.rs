@@ -79,7 +79,7 @@ impl Uploads {
     {
         let file = self.temporaries.file("upload");
         let path = file.path().to_path_buf();
-        let Some(received) = self.receive(body, announced, path).await? else {
+        let Some(received) = self.receive(body, announced, super::Copies::AlsoInLog, path).await? else {
             return Ok(Err(ImportError::Unusable("the file is empty".into())));
         };
         let limits = Limits { row: memory / ROW_GROWTH, workbook: Some(memory as u64) };

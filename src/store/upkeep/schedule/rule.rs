@@ -36,6 +36,8 @@ pub enum Duty {
     /// Notes when uploaded writes are lost from the object store, and when they are replaced. Its position is the time
     /// from which they are lost, or 0.
     LossReport,
+    /// Checks the structure of a recovered database. Its finding is the damage.
+    RecoveryCheck,
 }
 
 impl Duty {
@@ -51,6 +53,7 @@ impl Duty {
             Self::GapSearch => "gap_search",
             Self::Retention => "retention",
             Self::LossReport => "loss_report",
+            Self::RecoveryCheck => "recovery_check",
         }
     }
 }
