@@ -126,6 +126,7 @@ impl Parts {
         let members = part!(Members {
             world, options, metrics, raft, client, observed, leadership;
             join_lock: Default::default(),
+            rejoined: Default::default(),
             due_index: Default::default()
         });
         let damage = part!(Damage {

@@ -15,6 +15,7 @@ pub mod promote;
 mod candidates;
 mod change;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -115,6 +116,8 @@ pub struct Members {
     pub(crate) join_lock: tokio::sync::Mutex<()>,
     /// On a leader, the commit index of one heartbeat timeout ago. A node that keeps up has applied that entry.
     pub(crate) due_index: AtomicU64,
+    /// The members that have asked to join again since the last [search for dead ones](super::reap).
+    pub(crate) rejoined: Mutex<BTreeSet<NodeId>>,
 }
 
 impl Members {

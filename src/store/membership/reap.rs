@@ -44,6 +44,11 @@ pub async fn watch(store: Store) {
             store.wait_for_leadership().await;
             continue;
         }
+        // A join is a sign of life. Replication may take a while longer to reach that node again.
+        let rejoined = std::mem::take(&mut *store.members().rejoined.lock());
+        if let Some(leading) = &mut leading {
+            leading.heard.retain(|node, _| !rejoined.contains(node));
+        }
         for (node, kind) in dead(raft, options, &mut leading) {
             world.chaos.note(Event::MemberTakenForDead);
             match store.members().remove(node.as_str(), REMOVE_TIMEOUT).await {

@@ -90,6 +90,7 @@ impl Members {
         {
             return Err(Error::InUse { id: joiner.id.clone(), address: node.raft_addr.clone() });
         }
+        self.rejoined.lock().extend(known.map(|_| id.clone()));
         let joined = match known {
             // Raft assumes that a node still has the entries that it has acknowledged. A node that has lost them must
             // not vote as the old member, so it is removed and joins as a new member.
@@ -200,7 +201,7 @@ impl Members {
     async fn wait_for_purge(&self, deadline: Instant) -> Result<(), Error> {
         let void = self.raft.machine.call(|machine| machine.applied().discarded_by_boot).await;
         while let Some(void) = void.filter(|void| self.raft.state().purged() < Some(*void)) {
-            // A node that was a follower during a recovery hasn't begun that purge yet.
+            // After a recovery, the first join begins that purge.
             let _ = self.raft.purge_before_boot(void.index, deadline - Instant::now()).await;
             pause_before(deadline).await?;
         }
