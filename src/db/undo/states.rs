@@ -267,7 +267,8 @@ impl States {
         if let Some(to) = to {
             // Comparing pages only works under the same definition. Under two definitions, the same page can stand for
             // different rows.
-            if !(from.is_redefined || to.is_redefined) || self.definition(from) == self.definition(to) {
+            let is_alike = !(from.is_redefined || to.is_redefined) || self.definition(from) == self.definition(to);
+            if is_alike && self.are_pages_cheaper(from.state, to.state, &from.name)? {
                 if self.is_untouched(from.state, to.state, [&from.name, &to.name]) {
                     return Ok(None);
                 }
@@ -319,7 +320,7 @@ impl States {
         if self.schema(state).table(name) != self.schema(NOW).table(name) {
             return Ok(false);
         }
-        Ok(self.is_untouched(state, NOW, [name; 2])
+        Ok(self.are_pages_cheaper(state, NOW, name)? && self.is_untouched(state, NOW, [name; 2])
             || !self.exists(&self.surplus(Some(&self.table(state, name)?), &self.table(NOW, name)?)?)?)
     }
 
@@ -379,16 +380,33 @@ impl States {
         Pages::of(MainFile::attached(&self.connection, state), roots.map_err(|_| Unknown)?)
     }
 
+    fn file(&self, state: State) -> Option<DatabaseFile> {
+        match state {
+            BEFORE => Some(self.files.before.clone()),
+            AFTER => self.files.after.clone(),
+            NOW => Some(self.files.now.clone()),
+            PLANNED => self.planned.clone(),
+            _ => self.result.borrow().clone(),
+        }
+    }
+
+    /// Whether to compare two states by their pages, instead of by the rows of the table `name`. Nothing says which pages
+    /// differ between a state from the archive and the present, so all would be read, however small the table is.
+    fn are_pages_cheaper(&self, one: State, other: State, name: &str) -> Result<bool> {
+        let (Some(ours), Some(theirs)) = (self.file(one), self.file(other)) else { return Ok(true) };
+        let are_related = ours.shares_image(&theirs) || ours.changed_since().and(theirs.changed_since()).is_some();
+        let is_stored = || self.schema(NOW).table(name).is_some_and(Object::is_stored);
+        match ours.image_pages().filter(|_| !are_related && is_stored()) {
+            Some(pages) => {
+                self.exists(&format!("(SELECT 1 FROM {} LIMIT 1 OFFSET {pages})", self.table(NOW, name)?.path()))
+            }
+            None => Ok(true),
+        }
+    }
+
     fn changed(&self, one: State, other: State) -> Option<Arc<ChangedPages>> {
         let find = || {
-            let file = |state| match state {
-                BEFORE => Some(self.files.before.clone()),
-                AFTER => self.files.after.clone(),
-                NOW => Some(self.files.now.clone()),
-                PLANNED => self.planned.clone(),
-                _ => self.result.borrow().clone(),
-            };
-            let files = file(one).zip(file(other))?;
+            let files = self.file(one).zip(self.file(other))?;
             let pages = [self.pages(one).ok()?, self.pages(other).ok()?];
             let mut changed = ChangedPages::find([&files.0, &files.1], [&pages[0], &pages[1]]).ok()?;
             pages.iter().try_for_each(|state| changed.explain(state)).ok()?;
