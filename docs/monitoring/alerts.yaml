@@ -105,7 +105,7 @@ groups:
           summary: "{{ $value }} nodes have other data than the rest"
           runbook: docs/guide/troubleshooting.md#nodes-have-different-data
       - alert: RqliteDiskFillsUp
-        expr: rqlite_disk_free_bytes < 1e9
+        expr: rqlite_disk_free_bytes < 1e9 or rqlite_disk_free_bytes and ignoring (kind) rqlite_problem{kind="disk_low"} == 1
         for: 5m
         labels:
           severity: warning

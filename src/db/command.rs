@@ -58,15 +58,17 @@ fn part_of_load(command: &Bytes) -> Option<Command> {
     Command::decode(command.clone()).ok()
 }
 
-/// See [`LoadCommit::ends_timeline`].
-pub fn ends_timeline(command: &Bytes) -> bool {
-    matches!(part_of_load(command).and_then(|part| part.kind), Some(Kind::LoadCommit(commit)) if commit.ends_timeline)
+/// See [`LoadCommit::is_archived_as_base`].
+pub fn is_archived_as_base(command: &Bytes) -> bool {
+    matches!(part_of_load(command).and_then(|part| part.kind), Some(Kind::LoadCommit(commit)) if commit.is_archived_as_base)
 }
 
 /// Returns an encoded command as the log archive stores it.
 pub fn for_archive(command: Bytes) -> Bytes {
     let Some(mut part) = part_of_load(&command) else { return command };
-    let Some(Kind::LoadChunk(LoadChunk { ends_timeline: true, data, .. })) = &mut part.kind else { return command };
+    let Some(Kind::LoadChunk(LoadChunk { is_archived_as_base: true, data, .. })) = &mut part.kind else {
+        return command;
+    };
     data.clear();
     part.to_bytes()
 }

@@ -21,6 +21,7 @@ mod command;
 mod passed_over;
 mod steps;
 pub mod transaction;
+mod unarchived;
 
 #[cfg(test)]
 mod fixture;
@@ -61,6 +62,7 @@ use rqlite_db::rules::Rules;
 use rqlite_db::value::StatementResult;
 use rqlite_peer::Cluster;
 pub use steps::{Progress, Step};
+pub use unarchived::LoadedState;
 
 /// Outcome of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +125,8 @@ pub struct Machine {
     /// `applied` as of the last checkpoint.
     last_checkpoint: Applied,
     load: Option<Load>,
+    /// See [`unarchived`].
+    unarchived_loads: Vec<LoadedState>,
     /// Records row changes for change data capture, if the replicated state has enabled that.
     capture: Option<Capture>,
     /// Limit on the bytes of recorded changes.
@@ -204,6 +208,7 @@ impl Machine {
             last_checkpoint: applied.clone(),
             applied,
             load: None,
+            unarchived_loads: Vec::new(),
             capture: None,
             changes_max: CHANGES_MAX,
             spools: Vec::new(),

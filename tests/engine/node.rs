@@ -198,7 +198,7 @@ impl Node {
         let mut response = Response::Done;
         for kind in [
             Kind::LoadBegin(LoadBegin { size, spool: 0, content: content.into() }),
-            Kind::LoadChunk(LoadChunk { load_id, offset: 0, data, ends_timeline: false }),
+            Kind::LoadChunk(LoadChunk { load_id, offset: 0, data, is_archived_as_base: false }),
             Kind::LoadCommit(LoadCommit { load_id, size, crc32c, unchanged_since, ..LoadCommit::default() }),
         ] {
             // This ends an endless statement after about a second.

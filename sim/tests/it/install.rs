@@ -198,8 +198,7 @@ fn a_large_snapshot_is_sent_again_after_a_failed_sync() {
         let rows = get(&mut follower, "/db/query?level=none&q=SELECT%20count(*)%20FROM%20t").await;
         assert_eq!(rows["results"][0]["values"][0][0], 2);
         assert!(!disk.is_armed(), "no sync has failed");
-        // Two of the temporary files are the received snapshots. The third is the WAL that SQLite creates for the
-        // installed snapshot.
-        assert_eq!(disk.temporaries("snapshot"), 2 + 1, "the follower didn't receive the snapshot exactly twice");
+        // Each received snapshot has a second file with its checksums. SQLite creates a WAL for the installed one.
+        assert_eq!(disk.temporaries("snapshot"), 2 * 2 + 1, "the follower didn't receive the snapshot exactly twice");
     });
 }

@@ -169,7 +169,7 @@ async fn download_slowly(scene: Scene) {
     assert_eq!(downloads(slow).await, Some(0), "the download ends too early");
     slow.speed_up();
     sleep(STEP + Duration::from_secs(5)).await;
-    assert_eq!(downloads(slow).await, Some(1), "the download does not end");
+    assert_eq!(downloads(slow).await, Some(0), "the download has gone on in vain");
     assert_eq!(slow.read("strong").await, Some(Ok(fast.rows.clone())));
 }
 

@@ -217,7 +217,7 @@ fn a_client_that_stops_reading_a_backup_stops_nobody() {
         serve(PLENTY, move |served| async move {
             served.insert(1000).await;
             let (stalled, mut bytes) = stalled_backup(&served, format.clone()).await;
-            let written = served.insert(50).await;
+            let written = write_ahead(&served).await;
             let began = Instant::now();
             assert!(served.checkpoint().await >= written, "{format:?} held up the checkpoint");
             assert!(began.elapsed() < Duration::from_millis(100), "{format:?}: {:?}", began.elapsed());
@@ -233,6 +233,12 @@ fn a_client_that_stops_reading_a_backup_stops_nobody() {
     }
 }
 
+/// Changes a page that a stalled backup has yet to read, and adds 50 rows. Returns the index of that write.
+async fn write_ahead(served: &SingleStore) -> u64 {
+    served.execute("UPDATE t SET b = lower(b) WHERE id = 990").await;
+    served.insert(50).await
+}
+
 fn copies(served: &SingleStore) -> usize {
     served.temporary_files().iter().filter(|name| name.starts_with("lease-")).count()
 }
@@ -244,7 +250,7 @@ fn backups_share_a_copy_and_idle_ones_end_when_space_is_short() {
         let (idle, _) = stalled_backup(&served, Format::Binary).await;
         let (also_idle, _) = stalled_backup(&served, Format::Binary).await;
         let (mut slow, mut slow_bytes) = stalled_backup(&served, Format::Binary).await;
-        served.insert(50).await;
+        write_ahead(&served).await;
         served.checkpoint().await;
         assert_eq!(copies(&served), 1, "{:?}", served.temporary_files());
 
@@ -272,7 +278,7 @@ fn a_stop_ends_backups_and_leaves_no_copies() {
         served.insert(1000).await;
         let (mut stalled, _) = stalled_backup(&served, Format::Binary).await;
         let (_vacuumed, _) = stalled_backup(&served, Format::Vacuumed).await;
-        served.insert(50).await;
+        write_ahead(&served).await;
         let began = Instant::now();
         served.store.close().await;
         assert!(began.elapsed() < Duration::from_secs(4), "{:?}", began.elapsed());
@@ -306,7 +312,7 @@ fn a_backup_that_cant_be_kept_is_lost_alone() {
         served.insert(1000).await;
         let (unlucky, _) = stalled_backup(&served, Format::Binary).await;
         let (lucky, mut bytes) = stalled_backup(&served, Format::Binary).await;
-        let written = served.insert(50).await;
+        let written = write_ahead(&served).await;
         let path = "tmp/lease-0".into();
         let error = Error::NoSpace;
         served.disk.arm(Failure { counted: Counted::Writes, path, after: 0, error });

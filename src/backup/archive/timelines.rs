@@ -42,6 +42,13 @@ pub struct Indexed {
 /// Segments, oldest first.
 pub type Segments = Peekable<BoxStream<'static, Result<Indexed, objects::Error>>>;
 
+/// Describes the lack of the base backup that stands for the load at `index`.
+pub(crate) fn missing_load(directory: &str, index: u64) -> String {
+    format!(
+        "the database that log entry {index} has loaded is only in the base backup of that entry in {directory}base/"
+    )
+}
+
 /// The last entry of a segment or a base backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct LastEntry {
@@ -425,9 +432,19 @@ impl SegmentReader {
 
     /// Reads the whole segment, and returns its last entry. `before` is the last entry of an earlier segment, whose
     /// time is used if no entry of this segment has a time.
-    pub(crate) async fn last(mut self, before: Option<LastEntry>) -> Result<LastEntry, Error> {
+    pub(crate) async fn last(self, before: Option<LastEntry>) -> Result<LastEntry, Error> {
+        self.visit(before, |_| ()).await
+    }
+
+    /// Does the same as [`Self::last`], and shows each entry to `visitor`.
+    pub(crate) async fn visit(
+        mut self,
+        before: Option<LastEntry>,
+        mut visitor: impl FnMut(&Archived),
+    ) -> Result<LastEntry, Error> {
         let mut last = None;
         while let Some(entry) = self.next().await? {
+            visitor(&entry);
             let time = entry.time().or(last.or(before).map(|last: LastEntry| last.time)).unwrap_or_default();
             last = Some(LastEntry { term: entry.term, index: entry.index, time });
         }

@@ -77,13 +77,14 @@ impl AutoBackups {
             DUTIES.map(|duty| Duration::from_nanos(self.store.schedule().last(duty).took_ns));
         let health = self.health().clone();
         let age = |at| self.since(at).map_or("never".into(), |age| go::Duration::from_std(age).to_string());
+        let interval = go::Duration::from_std(self.job.settings.interval).to_string();
         let mut status = json!({
             "age_of_unsaved_writes": go::Duration::from_std(self.age_of_unsaved_writes()).to_string(),
             "last_index": index.to_string(),
             "last_upload_duration": go::Duration::from_std(took).to_string(),
             "last_upload_time": rfc3339(uploaded_at),
             "upload_destination": self.location.to_string(),
-            "upload_interval": go::Duration::from_std(self.job.settings.interval).to_string(),
+            "upload_interval": if self.job.settings.is_on_demand { "never".into() } else { interval },
             "last_upload_age": age(uploaded_at),
             "last_verified_age": age(verified_at),
             "last_verification_duration": go::Duration::from_std(verification_took).to_string(),

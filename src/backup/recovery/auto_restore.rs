@@ -9,6 +9,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::restore_error::RestoreError;
+use crate::access::unpack;
 use crate::archive::pages::Inheritance;
 use crate::config;
 use crate::recovery::{self, Recovered};
@@ -16,7 +17,7 @@ use rqlite_base::go;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
 use rqlite_cluster as cluster;
-use rqlite_objects::Http;
+use rqlite_objects::{self as objects, Http};
 use rqlite_store::load::Attempt;
 use rqlite_store::members::Member;
 use rqlite_store::{self as store, Store};
@@ -241,7 +242,12 @@ impl Restore {
     }
 
     async fn fail(&self, attempt: &Attempt, error: Error) -> Result<(), Error> {
-        attempt.give_up().await;
+        // If the object store is only away, the next start continues the download.
+        let is_interrupted =
+            matches!(error, Error::Download(RestoreError::Read(unpack::Error::Store(objects::Error::Failed(_)))));
+        if !is_interrupted || self.settings.continue_on_failure {
+            attempt.give_up().await;
+        }
         self.inheritance.0.lock().take();
         self.metrics.store.num_auto_restores_failed.increment();
         if !self.settings.continue_on_failure {
@@ -258,6 +264,8 @@ impl Restore {
     async fn recover(&self, attempt: &Attempt) -> Result<Option<Recovered>, RestoreError> {
         tracing::info!("auto-restore requested, initiating download");
         let why = match self.download(attempt, &self.settings).await {
+            // An older state is no answer to a disk that is too small.
+            Err(why @ RestoreError::Read(unpack::Error::Disk(_))) => return Err(why),
             Err(why) if self.store.is_leader() => why,
             downloaded => return downloaded,
         };
@@ -308,7 +316,7 @@ impl Restore {
             if left.is_zero() || matches!(error, RestoreError::Undecided(_)) {
                 return Err(error);
             }
-            tracing::warn!("auto-restore: {error}; trying again");
+            attempt.report_failure(&format!("{error}; trying again"));
             sleep(backoff.min(left)).await;
             backoff *= 2;
         }

@@ -8,8 +8,6 @@ use std::any::Any;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use crate::go::bytes::friendly;
-
 /// Disk space that is kept free, in bytes. With less free space, the node refuses all work that it may refuse. The
 /// amount is enough for two segments of the log, and as much again for writes in progress.
 pub const FREE_MIN: u64 = 32 << 20;
@@ -138,8 +136,8 @@ pub fn ensure_space(disk: &dyn Disk, path: &Path, bytes: u64) -> io::Result<()> 
     if free >= need {
         return Ok(());
     }
-    let text =
-        format!("insufficient disk space: the database needs {}, and {} are free", friendly(need), friendly(free));
+    let (need, free) = (need.div_ceil(1 << 20), free >> 20);
+    let text = format!("insufficient disk space: the database needs {need} MiB, and {free} MiB are free");
     Err(io::Error::new(io::ErrorKind::StorageFull, text))
 }
 

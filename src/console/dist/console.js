@@ -35,7 +35,7 @@ slow. If most are lost for good, recover the cluster <small>(docs/guide/clusters
 Raft port, and the leader&#39;s <code>-raft-adv-addr</code>. If a majority of the voters can&#39;t call the leader, it
 gives way <small>(docs/guide/clusters.md#when-a-leader-gives-way)</small> by itself to a node that they can call. If only this node can&#39;t, <code>.stepdown</code> in a shell
 that is connected to the leader makes another node lead. If no node can call any other, check their certificates, and restart none of them: the leader
-still takes writes over its open connections, until these close after 30 seconds without a write.</p>
+still takes writes over its open connections.</p>
 <h3 id="help-a-node-was-removed" tabindex="-1">A node was removed</h3>
 <p>Somebody has removed it, or it was away for longer than <code>-raft-reap-node-timeout</code>. It answers only reads at level <code>none</code>, with old data. Stop it, or start
 it with <code>-join</code> to add it again.</p>
@@ -83,7 +83,7 @@ nodes, and whether other traffic fills the link.</p>
 <p>The default flags suit round trips of up to 400 ms, also with TLS. If the nodes are farther apart, raise Raft&#39;s timeouts <small>(docs/guide/clusters.md#rafts-timeouts)</small> on all
 nodes.</p>
 <h3 id="help-the-disk-fills-up" tabindex="-1">The disk fills up</h3>
-<p>A node warns below 1 GB of free space, and refuses writes <small>(docs/guide/operations.md#a-full-disk)</small> below 32 MiB. Free some space or enlarge the disk;
+<p>A node warns below 1 GB of free space, or if a backup or a repair <small>(docs/guide/disaster-recovery.md#disk-space-and-time)</small> would lack room. It refuses writes <small>(docs/guide/operations.md#a-full-disk)</small> below 32 MiB. Free some space or enlarge the disk;
 the node goes on by itself. In its data directory, you may delete only <code>db/different.sqlite</code> with its <code>-wal</code>, and <code>takeover/rqlite/</code>. That
 directory has the old database from a takeover <small>(docs/guide/migrate-from-rqlite.md)</small>, which you need only to go back to rqlite.</p>
 <h3 id="help-a-log-entry-that-crashes-the-process" tabindex="-1">A log entry that crashes the process</h3>
@@ -100,6 +100,8 @@ which reads all pages in the background: about once an hour for a database of 1 
 <p><strong>In a cluster, this heals by itself.</strong> The node hands over leadership, answers <code>/readyz</code> with 503, and forwards its requests. It then
 copies the database of a healthy node, which may also be a read replica. The copy needs as much free space as the database takes. If that is missing,
 the node says how much, and waits for it.</p>
+<p><strong>If the damage was in the backup</strong> that the cluster was recovered from, the message says so. All nodes have it, and stay ready. Restore an earlier
+state, or run <code>REINDEX</code> if only an index is named. The problem ends when the leader has checked the database again.</p>
 <p>A read that hits the damaged page is answered by another node, unless it has the level <code>none</code>, is part of a transaction, or 64 KiB of its
 result were already sent. In these cases it fails with <code>database disk image is malformed</code>; send it again. A write that hits the page gets
 <code>leadership lost while committing log</code>: the other nodes have probably executed it.</p>

@@ -16,8 +16,9 @@ use super::image::Image;
 use super::main_file::{self, MainFile};
 use super::page_set::PageSet;
 pub use super::paths::Paths;
-use super::pin::{COPY_FREE_MIN, FilePin, Pins};
+use super::pin::{FilePin, Pins};
 use super::state::{DbState, proto};
+use super::temporary::COPY_FREE_MIN;
 use crate::SqlError;
 use crate::binding::connection::Connection;
 pub use crate::binding::fault::Fault;
@@ -146,6 +147,10 @@ impl Database {
         self.tell_past();
         past.trim();
         past
+    }
+
+    pub fn recent_past(&self) -> Option<&Arc<RecentPast>> {
+        self.past.as_ref()
     }
 
     /// Tells the recent past which state the main file has.

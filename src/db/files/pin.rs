@@ -21,6 +21,7 @@ use super::page_set::PageSet;
 use crate::SqlError;
 use crate::binding::{connection, fault};
 
+use super::temporary::COPY_FREE_MIN;
 use old_pages::OldPages;
 use rqlite_base::world::disk::FREE_MIN;
 use rqlite_base::world::lanes::check_cancelled;
@@ -28,9 +29,6 @@ use rqlite_base::world::{Disk, Open};
 
 /// Number of bytes copied at a time.
 const PIECE: usize = 1 << 20;
-
-/// Free disk space in bytes that copies of the database, and idle pins, must leave.
-pub(crate) const COPY_FREE_MIN: u64 = 2 * FREE_MIN;
 
 /// Free disk space in bytes that all other pins must leave. Backups fail after everything else, but before writes.
 const KEEP_FREE_MIN: u64 = FREE_MIN + FREE_MIN / 4;

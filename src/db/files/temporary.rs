@@ -4,7 +4,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rqlite_base::world::Disk;
-use rqlite_base::world::disk::remove_all;
+use rqlite_base::world::disk::{FREE_MIN, remove_all};
+
+/// Free disk space in bytes that copies of the database, and idle pins, must leave.
+pub(crate) const COPY_FREE_MIN: u64 = 2 * FREE_MIN;
 
 /// First parts of the names that end with 16 random hexadecimal digits.
 const RANDOM: &[&str] = &["backup", "boot", "build", "changes", "restore", "snapshot", "upload"];

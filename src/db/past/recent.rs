@@ -61,6 +61,7 @@ pub struct Point {
 }
 
 /// The pages that have changed since [`RecentPast::take_changes`] was called last.
+#[derive(Default)]
 pub struct Changes {
     /// Numbers that identify the previous call and this one.
     pub since: u64,

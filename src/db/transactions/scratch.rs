@@ -8,8 +8,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::files::pin::COPY_FREE_MIN;
-use crate::files::temporary::TemporaryFile;
+use crate::files::temporary::{COPY_FREE_MIN, TemporaryFile};
 use rqlite_base::world::{Disk, File, Open};
 
 /// The free space of the disk is measured each time that this many bytes were written.

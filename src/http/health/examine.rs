@@ -158,7 +158,7 @@ fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_step
             return Some(Problem::new(&kind::NO_LEADER, text).refusing(NO_LEADER));
         }
         Some((_, Ok(answer))) => (answer.is_outvoted, answer.recovery.clone()),
-        None => (false, store.consistency().recovery_progress()),
+        None => (false, store.consistency().presumed_recovery()),
     };
     if let Some(progress) = recovery.filter(|_| !store.consistency().was_written()) {
         let text = format!("the backup of -auto-restore is being restored: {progress}");

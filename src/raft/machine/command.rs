@@ -222,6 +222,7 @@ impl Machine {
         if let Some(archived) = settings.archived {
             self.applied.archived = archived;
         }
+        self.release_archived_loads();
         self.cluster.set(self.applied.cluster_info());
         Ok(Response::Done)
     }
@@ -381,6 +382,9 @@ impl Machine {
             applied.foreign_keys = self.applied.foreign_keys;
         }
         self.replace(load.path(), applied, Replacement::Entry)?;
+        if commit.is_archived_as_base {
+            self.hold_loaded_state(log_id.index);
+        }
         Ok(Response::Done)
     }
 

@@ -306,4 +306,17 @@ mod tests {
         assert_eq!(machine.apply(entry(1, recompute), false).unwrap(), Response::Done);
         assert!(matches!(machine.apply(entry(2, execute("CREATE TABLE t(v)")), false), Ok(Response::Executed(_))));
     }
+
+    #[test]
+    fn the_file_of_a_recovery_is_awaited_unless_something_was_written() {
+        let restore = || Kind::Restore(command::Restore::default());
+        let (mut unwritten, _directory) = machine();
+        assert_eq!(unwritten.apply(entry(1, restore()), false).unwrap(), Response::PassedOver);
+        let (mut written, _directory) = machine();
+        written.apply(entry(1, execute("CREATE TABLE t(v)")), false).unwrap();
+        assert_eq!(
+            written.apply(entry(2, restore()), false).unwrap(),
+            Response::Refused(crate::machine::Refusal::Changed)
+        );
+    }
 }

@@ -98,16 +98,18 @@ impl Receiver {
         let Ok(_permit) = self.permit.try_acquire() else {
             return Ok(Err("another snapshot is being received".into()));
         };
-        if applied.last_change.is_some() {
-            // This node may have been away since an interrupted recovery, whose download would take the space.
-            let files = AttemptFiles::all(&self.world.disk, &self.paths);
-            Lane::start(&*self.world.lanes, "snapshot-verify", ()).call(move |()| files.remove()).await;
-        }
+
         let directory = self.paths.temporary();
         let need = request.size.saturating_add(FREE_MIN);
         let free = self.world.disk.free_space(&directory).unwrap_or(u64::MAX);
         self.raft.lacking_bytes.store(need.saturating_sub(free), Ordering::Relaxed);
         if free < need {
+            if applied.last_change.is_some() {
+                // The files of a recovery that this node has missed the end of may be in the way. Otherwise they stay,
+                // because the cluster may count on them until this snapshot has arrived.
+                let files = AttemptFiles::all(&self.world.disk, &self.paths);
+                Lane::start(&*self.world.lanes, "snapshot-verify", ()).call(move |()| files.remove()).await;
+            }
             return Ok(Err(format!("insufficient disk space: need {need} bytes, {free} free")));
         }
         let changes_from = if applied.captures {

@@ -33,11 +33,11 @@ use rqlite_db::backup::Format;
 use rqlite_db::command::{Kind, Saved, Settings, for_archive};
 
 use rqlite_db::past::{Changes, RecentPast};
-use rqlite_db::pin::{FilePin, RunningBackup};
+use rqlite_db::pin::RunningBackup;
 use rqlite_raft::Raft;
 use rqlite_raft::applied::{Applied, Times};
 use rqlite_raft::convert::{self, log_id};
-use rqlite_raft::machine::{Machine, Pinned};
+use rqlite_raft::machine::{LoadedState, Machine, Pinned};
 use rqlite_raft::observed::Observed;
 use rqlite_raft::runs;
 use rqlite_raft::types::proto;
@@ -74,9 +74,19 @@ pub enum BaseContent {
     Pages(BasePages),
 }
 
+/// Why the state right after a load can't be read from this node's recent past.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct LostState(io::Error);
+
+/// Fills a buffer with the page of this number, counted from 0. Pages are read in ascending order.
+pub type ReadPage = Box<dyn FnMut(u32, &mut [u8]) -> io::Result<()> + Send>;
+
 /// The pages of the database.
 pub struct BasePages {
-    pub pin: Arc<FilePin>,
+    pub page_size: u32,
+    pub page_count: u32,
+    pub read_page: ReadPage,
     /// The pages that have changed since the last base backup that this process began.
     pub changes: Changes,
     pub running: RunningBackup,
@@ -218,6 +228,11 @@ impl BaseBackup {
             applied,
         })
     }
+}
+
+/// See [`BaseBackup::version`].
+fn release() -> String {
+    format!("{} (commit {})", version::RELEASE, version::COMMIT)
 }
 
 /// The store's side of the log archive: what the archiver reads, and how far it has got.
@@ -452,14 +467,33 @@ impl Archive {
             let with = move |machine: &Machine| (machine.applied().clone(), past.take_changes());
             let (Pinned { pin, .. }, (applied, changes), running) = self.backups.pin_with(deadline, with).await?;
 
-            (BaseContent::Pages(BasePages { pin, changes, running }), applied)
+            let page_size = pin.page_size as u32;
+            let page_count = (pin.size / u64::from(page_size)) as u32;
+            let read_page: ReadPage =
+                Box::new(move |number, page| pin.read_at(page, u64::from(number) * u64::from(page_size)));
+            (BaseContent::Pages(BasePages { page_size, page_count, read_page, changes, running }), applied)
         } else {
             let options = Options { format: Format::Binary, compress: true, noleader: false, timeout };
             let (backup, applied) = self.backups.backup_with_state(options).await?;
             (BaseContent::Whole(Box::new(backup)), applied)
         };
-        let version = format!("{} (commit {})", version::RELEASE, version::COMMIT);
-        Ok((BaseBackup::new(applied, version).ok_or(Error::NotReady)?, content))
+        Ok((BaseBackup::new(applied, release()).ok_or(Error::NotReady)?, content))
+    }
+
+    /// Starts a base backup of the state right after the load at `index`, if this node still has that state.
+    pub async fn base_backup_of_load(&self, index: u64) -> Option<(BaseBackup, BaseContent)> {
+        let LoadedState { image, applied, .. } =
+            self.raft.machine.call(move |machine| machine.loaded_state(index)).await?;
+        let pages = BasePages {
+            page_size: image.page_size() as u32,
+            page_count: image.page_count(),
+            read_page: Box::new(move |number, page| {
+                image.read(number + 1, page).map_err(|why| io::Error::other(LostState(why)))
+            }),
+            changes: Changes::default(),
+            running: self.backups.pins.begin_backup(),
+        };
+        Some((BaseBackup::new(applied, release())?, BaseContent::Pages(pages)))
     }
 
     /// Waits until the archive has every change of the database up to the entry at `index`. Returns the index up to

@@ -145,6 +145,11 @@ impl Consistency {
         (self.observed.lock().times.restored_ms > 0).then(|| "waiting for the leader's database".into())
     }
 
+    /// Does the same for a follower that hasn't asked its leader yet, and has to go by its own flags.
+    pub fn presumed_recovery(&self) -> Option<String> {
+        self.recovery_progress().or(self.awaits_backup.load(Ordering::Relaxed).then(|| "asking the leader".into()))
+    }
+
     /// Lets the cluster start with an empty database instead of a backup.
     pub fn begin_empty(&self) {
         self.awaits_backup.store(false, Ordering::Relaxed);

@@ -57,9 +57,9 @@ const EMPTY_BODY: &str = "the request has no body, so nothing was loaded. If the
 /// cases, each node runs the text.
 const BUILD_BYTES_MIN: u64 = 16 << 20;
 
-/// A database of this many bytes or more [ends the timeline](LoadCommit::ends_timeline) of the log archive. Otherwise
-/// it would be uploaded twice: in log segments, one after the other, and again in the next base backup.
-const NEW_TIMELINE_BYTES: u64 = 16 << 20;
+/// A database of this many bytes or more is [archived as a base backup](LoadCommit::is_archived_as_base). Otherwise it
+/// would be uploaded twice: in log segments, one after the other, and again in the next base backup.
+const BASE_BACKUP_BYTES: u64 = 16 << 20;
 
 /// Number of chunks that are proposed at once. The nodes fsync their logs after each such window, and other writes wait
 /// for that fsync.
@@ -222,8 +222,10 @@ impl Loads {
         mut received: Received,
         unchanged_since: Option<u64>,
     ) -> Result<(Option<Executed>, u64), Error> {
-        received.ends_timeline = received.content == LoadContent::Database
-            && received.length >= NEW_TIMELINE_BYTES
+        received.is_archived_as_base = received.content == LoadContent::Database
+            // A commit that is refused leaves no state to back up.
+&& unchanged_since.is_none()
+&& (received.length >= BASE_BACKUP_BYTES || self.world.chaos.should_inject("history: a load as a base"))
             && self.archive.has_runs().await?;
         let load_id = self.stage(file, &received).await?;
         self.commit(LoadCommit { unchanged_since, ..received.into_commit(load_id) }, None).await
@@ -275,7 +277,7 @@ impl Loads {
         commit: LoadCommit,
         hold: Option<Hold>,
     ) -> Result<(Option<Executed>, u64), Error> {
-        let LoadCommit { load_id, ends_timeline, .. } = commit;
+        let LoadCommit { load_id, is_archived_as_base, .. } = commit;
         let limits = self.proposer.load_limits();
         self.world.chaos.note(Event::LoadCommitProposed);
         let committed = async move {
@@ -292,7 +294,7 @@ impl Loads {
             Err(error) => return Err(Error::LoadUnknown(error.to_string())),
         };
         self.readers.close_stale();
-        if ends_timeline {
+        if is_archived_as_base {
             self.archive.wake();
         }
         // Makes a checkpoint, so that the chunks can be purged from the log.
@@ -303,7 +305,7 @@ impl Loads {
     }
 
     async fn send_chunks(&self, load_id: u64, path: PathBuf, received: &Received) -> Result<(), Error> {
-        let Received { length: size, ends_timeline, .. } = *received;
+        let Received { length: size, is_archived_as_base, .. } = *received;
         let disk = self.world.disk.clone();
         let failed = Error::io("reading the file to load");
         let lane = Lane::start(&*self.world.lanes, "send", None::<Box<dyn File>>);
@@ -322,7 +324,7 @@ impl Loads {
             reading = read(offset, window);
             let payloads = chunks
                 .into_iter()
-                .map(|chunk| LoadChunk { ends_timeline, ..chunk })
+                .map(|chunk| LoadChunk { is_archived_as_base, ..chunk })
                 .map(|chunk| Payload::from(&self.proposer.command(self.author.as_ref(), Kind::LoadChunk(chunk))));
             let answers = async {
                 self.leadership.wait_until_writable().await;

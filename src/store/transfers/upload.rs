@@ -71,8 +71,8 @@ pub(crate) struct Received {
     /// The encoding of the database that a SQL text was made for.
     pub(crate) text_encoding: TextEncoding,
     pub(crate) outline: Option<Outline>,
-    /// See [`LoadCommit::ends_timeline`].
-    pub(crate) ends_timeline: bool,
+    /// See [`LoadCommit::is_archived_as_base`].
+    pub(crate) is_archived_as_base: bool,
     /// Whether a SQL text has values that would change in a database with another encoding.
     depends_on_encoding: bool,
 }
@@ -80,8 +80,8 @@ pub(crate) struct Received {
 impl Received {
     /// Returns the entry that commits the load of this file.
     pub(crate) fn into_commit(self, load_id: u64) -> LoadCommit {
-        let Self { length: size, crc32c, sha256, outline, ends_timeline, .. } = self;
-        LoadCommit { load_id, size, crc32c, sha256, outline, ends_timeline, ..LoadCommit::default() }
+        let Self { length: size, crc32c, sha256, outline, is_archived_as_base, .. } = self;
+        LoadCommit { load_id, size, crc32c, sha256, outline, is_archived_as_base, ..LoadCommit::default() }
     }
 }
 

@@ -114,21 +114,32 @@ fn a_large_load_is_uploaded_once() {
     node.execute("CREATE TABLE t AS SELECT 1 AS a");
     wait_for_archive(&node);
     node.execute("INSERT INTO t VALUES (2)");
-    let before = format!(
-        "{}/{}",
-        node.status("auto_backups.history.line").as_str().unwrap(),
-        node.status("store.db_applied_index")
-    );
+    let timeline = node.status("auto_backups.history.line");
+    let point = || format!("{}/{}", timeline.as_str().unwrap(), node.status("store.db_applied_index"));
+    let before = point();
     let file = file(&site, TABLE);
     assert!(node.post("/db/load", &file).is_success());
+    let loaded = point();
     node.execute("DELETE FROM t WHERE a = 7");
     assert_eq!(node.post("/auto-backup", "").status, 200);
     assert!(bytes_stored(&site, "/log/") < file.len() / 100);
     assert!(bytes_stored(&site, "") < file.len() * 11 / 10);
     assert_eq!(site.latest().unwrap().len() as u64, ROWS - 1);
     assert_eq!(site.restore(&before, json!({})), Ok(vec![1, 2]));
-    let (is_done, said) = site.run("-drill", archive_only(), &[]);
-    assert!(is_done, "{said}");
+    assert_eq!(site.restore(&loaded, json!({})).unwrap().len() as u64, ROWS);
+    for (flag, more) in [("-drill", &[][..]), ("-history", &["-prove"])] {
+        let (is_done, said) = site.run(flag, archive_only(), more);
+        assert!(is_done, "{said}");
+    }
+
+    // The older base backup must not stand in for that of the load.
+    drop(node);
+    site.store.objects.remove(BUCKET, site.keys("/base/").last().unwrap());
+    for said in [site.latest().unwrap_err(), site.restore(&loaded, json!({})).unwrap_err()] {
+        assert!(said.contains("is only in the base backup"), "{said}");
+    }
+    let (_, said) = site.run("-history", archive_only(), &[]);
+    assert!(said.contains("missing") || said.contains("does not exist"), "{said}");
 }
 
 #[test]
@@ -161,4 +172,19 @@ fn a_check_reads_a_table_once_for_all_its_indexes() {
     let node = Node::started(&[]);
     assert_eq!(node.post("/boot", &file).status, 200);
     assert!(bytes_read(&node) < 8 * file.len(), "{} times", bytes_read(&node) / file.len());
+}
+
+#[test]
+fn an_undo_in_a_small_table_without_a_key_leaves_the_rest_unread() {
+    let site = Site::new();
+    let file = file(&site, &format!("{TABLE}; CREATE TABLE notes AS SELECT 1 AS a"));
+    let node = production(&site, &file);
+    let write = &node.post("/db/execute?raft_index", r#"["UPDATE notes SET a = 2"]"#).json()["raft_index"];
+    assert_eq!(node.post("/auto-backup", "").status, 200);
+    node.post("/snapshot", "");
+    let before = bytes_read(&node);
+    assert_eq!(node.post(&format!("/db/restore?write={write}"), "").json()["complete"], true);
+    let read = bytes_read(&node) - before;
+    assert!(read < file.len() * 3 / 2, "{read} bytes");
+    assert_eq!(node.query("SELECT a FROM notes"), [json!([1])]);
 }

@@ -1,7 +1,5 @@
 //! A long read or a backup keeps a checkpoint from completing.
 
-use std::any::Any;
-
 use rqlite::db::connection::Connection;
 use rqlite::db::value::StatementResult;
 use rqlite::raft::machine::{Checkpoint, DiskSpace, Response};
@@ -50,26 +48,21 @@ fn no_snapshot_comes_from_half_a_checkpoint() {
 /// would need more space than the disk has.
 #[test]
 fn entries_wait_for_the_checkpoint_instead_of_filling_the_disk() {
-    type Blocker = fn(&mut Node) -> Box<dyn Any>;
-    let blockers: [Blocker; 2] =
-        [|node| Box::new(long_read(node)), |node| Box::new(node.machine.pin().expect("the disk doesn't fail"))];
-    for blocker in blockers {
-        let host = Host::new(1);
-        let mut node = host.start().expect("the disk doesn't fail");
-        node.machine.apply(write(1, "CREATE TABLE t AS SELECT 1 AS b"), true).expect("the disk doesn't fail");
-        let mut blocker = Some(blocker(&mut node));
-        host.disk.set_capacity(Some(host.disk.used() + (14 << 20)));
-        for index in 2..20 {
-            let update = write(index, &format!("UPDATE t SET b = zeroblob(1000000 + {index})"));
-            let response = node.machine.apply(update, true).expect("there is space for the entry");
-            let Response::Executed(executed) = response else { panic!("{response:?}") };
-            assert!(matches!(executed.results[..], [StatementResult::Write { .. }]), "{executed:?}");
-            while node.machine.ensure_disk_space().expect("there is space for a checkpoint") == DiskSpace::None {
-                assert!(blocker.take().is_some(), "entries wait, although nothing is in the way");
-            }
+    let host = Host::new(1);
+    let mut node = host.start().expect("the disk doesn't fail");
+    node.machine.apply(write(1, "CREATE TABLE t AS SELECT 1 AS b"), true).expect("the disk doesn't fail");
+    let mut blocker = Some(long_read(&node));
+    host.disk.set_capacity(Some(host.disk.used() + (14 << 20)));
+    for index in 2..20 {
+        let update = write(index, &format!("UPDATE t SET b = zeroblob(1000000 + {index})"));
+        let response = node.machine.apply(update, true).expect("there is space for the entry");
+        let Response::Executed(executed) = response else { panic!("{response:?}") };
+        assert!(matches!(executed.results[..], [StatementResult::Write { .. }]), "{executed:?}");
+        while node.machine.ensure_disk_space().expect("there is space for a checkpoint") == DiskSpace::None {
+            assert!(blocker.take().is_some(), "entries wait, although nothing is in the way");
         }
-        assert!(blocker.is_none(), "no entry had to wait");
     }
+    assert!(blocker.is_none(), "no entry had to wait");
 }
 
 /// Returns a reader that sees the present state until it is dropped.

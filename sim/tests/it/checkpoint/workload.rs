@@ -40,7 +40,12 @@ pub fn load_begin(file: &[u8], spool: u64) -> Kind {
 }
 
 pub fn load_chunk(load_id: u64, offset: usize, data: &[u8]) -> Kind {
-    Kind::LoadChunk(LoadChunk { load_id, offset: offset as u64, data: data.to_vec().into(), ends_timeline: false })
+    Kind::LoadChunk(LoadChunk {
+        load_id,
+        offset: offset as u64,
+        data: data.to_vec().into(),
+        is_archived_as_base: false,
+    })
 }
 
 pub fn load_commit(load_id: u64, file: &[u8]) -> Kind {

@@ -238,7 +238,7 @@ impl Archiver {
             let is_reported = fault.as_ref().is_some_and(is_known);
             let mut extent = match fault {
                 None => self.check_span(bucket, &span, before.filter(|before| before.is_settled())).await?,
-                gap => Extent { last: None, gap },
+                gap => Extent::new(None, gap),
             };
             if let Some(forbidden) =
                 extent.gap.take_if(|gap| !is_faulty && matches!(gap, Error::Store(objects::Error::Forbidden(_))))
@@ -297,7 +297,7 @@ impl Archiver {
         let reads_base = before.map_or(is_newest && base.size <= BYTES_READ_MAX, |before| before.base != *span.base);
         if reads_base && !timelines::is_paged(&base.name) {
             match unpack(&self.world, &**bucket, &base.name, None, &mut 0).await {
-                Err(error) if error.affects_one_object() => return Ok(Extent { last: None, gap: Some(error) }),
+                Err(error) if error.affects_one_object() => return Ok(Extent::new(None, Some(error))),
                 read => drop(read?),
             }
         } else if let Some(before) = before
@@ -360,7 +360,7 @@ impl GapWatch {
         let mut reasons: Vec<String> = reasons.map(Error::to_string).collect();
         reasons.dedup();
         let open_gap = match (timeline.bases.last(), coverage.stretches.last()) {
-            (Some(newest), Some((_, Extent { last, gap: Some(_) }))) => {
+            (Some(newest), Some((_, Extent { last, gap: Some(_), .. }))) => {
                 Some(OpenGap { base_index: newest.index, last_restorable: last.map(|last| last.time) })
             }
             _ => None,
@@ -395,9 +395,10 @@ impl GapWatch {
 
 impl Checked {
     /// Whether the result stays valid for as long as the listing is the same. That isn't so for an object in cold
-    /// storage, which can be restored without any change in the listing.
+    /// storage, which can be restored without any change in the listing, nor for a load whose base backup wasn't listed.
     fn is_settled(&self) -> bool {
-        !self.is_faulty && !matches!(self.extent.gap, Some(Error::Store(objects::Error::Cold(_))))
+        let awaits_base = self.extent.ends_at_load && (self.end.is_none() || self.extent.gap.is_some());
+        !self.is_faulty && !awaits_base && !matches!(self.extent.gap, Some(Error::Store(objects::Error::Cold(_))))
     }
 
     fn has_gap(&self, why: &Error) -> bool {
@@ -424,7 +425,7 @@ mod tests {
         [10, 20, 30].iter().for_each(|index| timeline.add_name(&format!("base/{index:020}.1.1.root.gz")));
         let mut watch = GapWatch::default();
         for base in timeline.bases.iter().filter(|base| broken.contains(&base.index)) {
-            let extent = Extent { last: None, gap: Some(Error::Damaged(base.index.to_string())) };
+            let extent = Extent::new(None, Some(Error::Damaged(base.index.to_string())));
             watch.spans.insert(
                 base.index,
                 Checked { base: base.clone(), end: None, segments: 1, listing: 0, extent, is_faulty: false },

@@ -11,6 +11,7 @@ use crate::archive::pages::{LocalPages, PagedBase, Place, StoredImage, verify};
 use crate::archive::restoring::restore::{Access, OnProgress, Replaying};
 use crate::archive::timelines::{self, Indexed};
 use crate::archive::view::ranges::{Range, ranges};
+use crate::archive::view::spans::{Extent, Spans};
 use crate::recovery::restore_error::RestoreError;
 use rqlite_base::world::disk::remove_all;
 use rqlite_base::world::{Open, World};
@@ -47,6 +48,15 @@ pub fn prove<'a>(
                     replay::fingerprint_warning(world, &base).unwrap_or_else(|error| Some(error.to_string()))
                 {
                     on_progress(&format!("timeline {name} is left out, because its replay may differ: {why}"));
+                    return Ok(());
+                }
+                let older = Spans::new(&*bucket, timeline, &timeline.bases[timeline.bases.len() - 2..]).next().await?;
+                if let Some(span) = older
+                    && let Extent { ends_at_load: true, gap: None, .. } = span.count(&bucket).await?
+                {
+                    on_progress(&format!(
+                        "timeline {name} has only one base backup since a load, so there is nothing to compare yet"
+                    ));
                     return Ok(());
                 }
                 // Replay only up to the last change in the newest base backup, because the entries after it may not be

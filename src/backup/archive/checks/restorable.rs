@@ -100,10 +100,14 @@ impl Restorable {
                     base => _ = bases.insert(index, base?),
                 }
             }
-            let extent = if reads_log { span.read(bucket, 0).await? } else { span.count(bucket).await? };
+            let mut extent = if reads_log { span.read(bucket, 0).await? } else { span.count(bucket).await? };
+            if extent.last.is_none() && fault.is_none() && coverage.is_at_load() {
+                let BaseBackup { term, time, .. } = timelines::describe(&**bucket, &span.base.object.name).await?;
+                extent.last = Some(LastEntry { term, index, time });
+            }
             coverage.add(SpanFacts { index, fault, extent });
         }
-        for (first, Extent { last, gap }) in coverage.stretches {
+        for (first, Extent { last, gap, .. }) in coverage.stretches {
             let base = bases.remove(&first).expect("a stretch begins with a base backup that was read");
             let last = last.map_or(base.last_entry(), LastEntry::dated);
             found.stretches.push(Stretch { timeline: timeline.name.clone(), base, last, gap });

@@ -19,6 +19,7 @@ use super::root::{Object, ObjectId, Root};
 use super::tree::{Hash, Link, Packer, Shape, hash};
 use rqlite_base::world::UnixTime;
 use rqlite_db::page_set::PageSet;
+use rqlite_store::archive::ReadPage;
 
 /// Bytes that are examined in one job.
 const BATCH_BYTES: usize = 1 << 20;
@@ -30,9 +31,6 @@ const CHANGED_MAX: usize = 16_384;
 /// `SMALL_MAX` small objects, the smaller half of them is merged.
 const SMALL_PART: usize = 16;
 const SMALL_MAX: usize = 256;
-
-/// Fills a buffer with the page of this number, counted from 0. Pages are read in ascending order.
-pub(crate) type ReadPage = Box<dyn FnMut(u32, &mut [u8]) -> io::Result<()> + Send>;
 
 /// The parameters for building a new base backup.
 pub(super) struct Plan {

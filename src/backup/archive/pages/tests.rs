@@ -12,7 +12,6 @@ use std::time::{Duration, SystemTime};
 use prost::Message;
 use tempfile::TempDir;
 
-use super::build::ReadPage;
 use super::map::NewPath;
 use super::*;
 use crate::archive::retention::collector::{Collector, Pass};
@@ -28,7 +27,7 @@ use rqlite_objects::{Bucket, Condition, Labels, put};
 use rqlite_raft::applied::Applied;
 use rqlite_raft::convert::log_id;
 use rqlite_raft::types::proto;
-use rqlite_store::archive::BaseBackup;
+use rqlite_store::archive::{BaseBackup, ReadPage};
 
 const TIMELINE: &str = "h/cluster/line/";
 const PAGE: usize = 512;

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Task;
-use super::build::{Batch, Builder, Filled, Plan, ReadPage};
+use super::build::{Batch, Builder, Filled, Plan};
 use super::download::PagedBase;
 use super::map::{Map, NewPath};
 use super::root::{Object, ObjectId, Root};
@@ -24,7 +24,7 @@ use rqlite_base::world::panics::spawn_contained;
 use rqlite_base::world::{Lane, World};
 use rqlite_db::page_set::PageSet;
 use rqlite_objects::{Bucket, Condition, Labels};
-use rqlite_store::archive::BaseBackup;
+use rqlite_store::archive::{BaseBackup, ReadPage};
 
 /// Size of an object. An object of this size is sent in one request, even after encryption has made it larger.
 const OBJECT_BYTES: usize = 4 << 20;

@@ -23,6 +23,7 @@ use rqlite_base::go::time::rfc3339;
 use rqlite_base::progress::Meter;
 use rqlite_base::world::{UnixTime, World};
 use rqlite_db::checksums::incoming;
+use rqlite_db::command::is_archived_as_base;
 use rqlite_db::past::DatabaseFile;
 use rqlite_objects::{self as objects, Bucket, Http, ListedObject, Location};
 use rqlite_store::archive::{Archived, BaseBackup};
@@ -554,6 +555,9 @@ impl Replayed<'_> {
         }
         let time = entry.time().unwrap_or(self.last.time);
         if !is_after(&entry, time, self.point) {
+            if entry.command.as_ref().is_some_and(is_archived_as_base) {
+                return Err(RestoreError::damaged(timelines::missing_load(&self.timeline.directory, entry.index)));
+            }
             self.last = DatedEntry { index: entry.index, time };
             self.replay.apply(entry).await?;
             return Ok(true);

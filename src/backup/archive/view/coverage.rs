@@ -28,15 +28,23 @@ impl Coverage {
         self.stretches.last().is_none_or(|(_, stretch)| stretch.gap.is_some())
     }
 
+    /// Whether the next span begins with a load, so that no older base backup can replace its own.
+    pub(crate) fn is_at_load(&self) -> bool {
+        self.stretches.last().is_some_and(|(_, stretch)| stretch.ends_at_load)
+    }
+
     /// Adds the next span.
     pub(crate) fn add(&mut self, SpanFacts { index, fault, extent }: SpanFacts) {
         match (self.needs_base(), fault) {
             (true, Some(fault)) => self.unreadable.push(fault),
             (true, None) => self.stretches.push((index, extent)),
+            (false, fault @ Some(_)) if self.is_at_load() => {
+                self.stretches.last_mut().expect("a stretch leads here").1.gap = fault
+            }
             (false, fault) => {
                 self.passed_over.extend(fault);
                 let (_, stretch) = self.stretches.last_mut().expect("a stretch leads here");
-                *stretch = Extent { last: extent.last.or(stretch.last), gap: extent.gap };
+                *stretch = Extent { last: extent.last.or(stretch.last), ..extent };
             }
         }
     }
@@ -55,7 +63,7 @@ mod tests {
         {
             let error = || Error::Damaged(index.to_string());
             let gap = (last < index + 10).then(error);
-            let extent = Extent { last: Some(LastEntry { term: 1, index: last, time: Default::default() }), gap };
+            let extent = Extent::new(Some(LastEntry { term: 1, index: last, time: Default::default() }), gap);
             coverage.add(SpanFacts { index, fault: is_lost.then(error), extent });
         }
         let stretches = coverage.stretches.iter().map(|(first, extent)| (*first, extent.last.unwrap().index));

@@ -14,7 +14,9 @@ use crate::access::unpack::Error;
 use crate::archive::restoring::prefetch::Prefetch;
 use crate::archive::timelines::{self, Indexed, LastEntry, Segments, Timeline};
 use crate::archive::view;
+use rqlite_db::command::is_archived_as_base;
 use rqlite_objects::{self as objects, Bucket};
+use rqlite_store::archive::Archived;
 
 /// The spans of a timeline, oldest first. Only one of them is in memory.
 pub(crate) struct Spans<'a> {
@@ -40,6 +42,14 @@ pub(crate) struct Extent {
     pub last: Option<LastEntry>,
     /// Names the object that ends the span too early, if one does.
     pub gap: Option<Error>,
+    /// Whether the replay stops just before the next base backup, because that [stands for a load](is_archived_as_base).
+    pub ends_at_load: bool,
+}
+
+impl Extent {
+    pub(crate) fn new(last: Option<LastEntry>, gap: Option<Error>) -> Self {
+        Self { last, gap, ends_at_load: false }
+    }
 }
 
 impl<'a> Spans<'a> {
@@ -114,25 +124,42 @@ impl Span<'_> {
         };
         let mut next = self.base.index + 1;
         if self.segments.first().is_some_and(|segment| segment.index > next) {
-            return Ok(Extent { last: None, gap: unless_there(next).await? });
+            return Ok(Extent::new(None, unless_there(next).await?));
         }
         let mut segments = Prefetch::new(bucket, stream::iter(self.segments[from..].to_vec()).map(Ok).boxed());
         let mut last = None::<LastEntry>;
         while let Some((Indexed { index: first, .. }, segment)) = segments.next().await? {
             let reached = last.filter(|last| last.index > self.base.index);
             if last.is_some() && first > next {
-                return Ok(Extent { last: reached, gap: unless_there(next).await? });
+                return Ok(Extent::new(reached, unless_there(next).await?));
             }
-            match async { segment?.last(last).await }.await {
+            let mut has_load = false;
+            let visitor = |entry: &Archived| has_load |= entry.command.as_ref().is_some_and(is_archived_as_base);
+            match async { segment?.visit(last, visitor).await }.await {
+                // Such a load is always the first entry of its segment.
+                Ok(_) if has_load && first > self.base.index => {
+                    return self.up_to_load(&**bucket, first, reached).await;
+                }
                 Ok(end) => {
                     last = Some(end);
                     next = end.index + 1;
                 }
-                Err(error) if error.affects_one_object() => return Ok(Extent { last: reached, gap: Some(error) }),
+                Err(error) if error.affects_one_object() => return Ok(Extent::new(reached, Some(error))),
                 Err(error) => return Err(error),
             }
         }
-        let gap = if self.end.is_some_and(|end| end >= next) { unless_there(next).await? } else { None };
-        Ok(Extent { last: last.filter(|last| last.index > self.base.index), gap })
+        let gap = if self.end > Some(next) { unless_there(next).await? } else { None };
+        // The base backup of a load is uploaded before its entry.
+        Ok(Extent { last: last.filter(|last| last.index > self.base.index), gap, ends_at_load: self.end == Some(next) })
+    }
+
+    /// Returns the extent of a span whose segments reach the load at `index`, which needs its own base backup.
+    async fn up_to_load(&self, bucket: &dyn Bucket, index: u64, last: Option<LastEntry>) -> Result<Extent, Error> {
+        // The base backup may have been added since the others were listed.
+        let has_base = self.end == Some(index)
+            || Timeline::open(bucket, self.directory).await?.roots().any(|root| root.index == index);
+        let missing =
+            || Error::Damaged(format!("{}, which is missing", timelines::missing_load(self.directory, index)));
+        Ok(Extent { last, gap: (!has_base).then(missing), ends_at_load: true })
     }
 }

@@ -28,6 +28,7 @@ use crate::lineage::record::Place;
 use crate::manifest::keeper::OwnTimeline;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{Event, UnixTime};
+use rqlite_objects::Bucket;
 use rqlite_store::archive::ArchiveProgress;
 pub use rqlite_store::archive::has_begun;
 use rqlite_store::ids::TimelineId;
@@ -364,7 +365,7 @@ impl Archiver {
         if progress.fingerprint_since > at.base.index {
             // The SQLite fingerprint has changed. Later entries can't be replayed on the base backups of this timeline,
             // so the timeline is completed up to the change, and a new one begins.
-            self.upload_log(&*bucket, &mut at, progress.fingerprint_since, None).await?;
+            self.upload_log_and_loads(&*bucket, &mut at, progress.fingerprint_since, None, memory).await?;
             at = self
                 .begin(&*bucket, progress, TimelineEntry { timeline: at.timeline, index: at.next - 1 }, memory)
                 .await?;
@@ -374,15 +375,12 @@ impl Archiver {
             // upload was lost. Time-travel queries wait for this record.
             self.store.archive().set_archived(None, at.next - 1, Some(now)).await?;
         }
-        self.upload_log(&*bucket, &mut at, progress.changed, Some(now)).await?;
+        self.upload_log_and_loads(&*bucket, &mut at, progress.changed, Some(now), memory).await?;
         if at.next <= progress.changed {
-            // A large load has ended the timeline.
             let progress = &ArchiveProgress { timeline: at.timeline.clone(), ..progress.clone() };
             at = self
                 .begin(&*bucket, progress, TimelineEntry { timeline: at.timeline, index: at.next - 1 }, memory)
                 .await?;
-            // The writes during that upload shouldn't wait for another interval.
-            self.store.archive().wake();
         }
         self.record_complete(&at, now);
         let began = Instant::now();
@@ -396,6 +394,35 @@ impl Archiver {
         }
         memory.position = Some(at);
         Ok(())
+    }
+
+    /// Does what [`Self::upload_log`] does, and uploads the base backups of the loads on the way. Leaves `at` short of
+    /// `upto` if one of them can't be made, so that the timeline has to end.
+    async fn upload_log_and_loads(
+        &self,
+        bucket: &dyn Bucket,
+        at: &mut TimelineCursor,
+        upto: u64,
+        asked_at: Option<UnixTime>,
+        memory: &mut ArchiveMemory,
+    ) -> Result<(), RoundError> {
+        loop {
+            self.upload_log(bucket, at, upto, asked_at).await?;
+            if at.next > upto {
+                return Ok(());
+            }
+            let added = Box::pin(self.add_base_of_load(bucket, at, &mut memory.pages)).await?;
+            // The writes during that upload shouldn't wait for another interval.
+            self.store.archive().wake();
+            if let Err(why) = added {
+                let TimelineCursor { timeline, next, .. } = at;
+                tracing::warn!(
+                    "the log archive can't continue timeline {timeline} with the load at log entry {next}, and begins \
+                     another one: {why}. What was written in between can't be restored"
+                );
+                return Ok(());
+            }
+        }
     }
 
     fn needs_base(&self, at: &TimelineCursor, progress: &ArchiveProgress) -> bool {

@@ -5,16 +5,17 @@
 //! leader finishes first.
 
 use std::collections::BTreeSet;
-use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{io, mem};
 
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, timeout_at};
 
 use super::archiver::{ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, TimelineCursor, backoff_until, place_of};
 use crate::access::pending_object::sweep;
+use crate::access::unpack;
 use crate::archive::pages::{LastPages, PagedBase, Predecessor, Request, Source, Upload};
 use crate::archive::timelines::{self, Indexed, Timeline};
 use crate::leader::publisher_status::QUORUM_TIMEOUT;
@@ -24,7 +25,7 @@ use rqlite_base::world::{Event, UnixTime};
 use rqlite_db::page_set::PageSet;
 use rqlite_objects::{Bucket, Labels, Location};
 use rqlite_store::Error;
-use rqlite_store::archive::{ArchiveProgress, BaseBackup, BaseContent, BasePages};
+use rqlite_store::archive::{ArchiveProgress, BaseBackup, BaseContent, BasePages, LostState};
 use rqlite_store::backup::Backup;
 use rqlite_store::points::{DatedEntry, EntryId, TimelineEntry};
 use rqlite_store::timeline::TimelineState;
@@ -233,14 +234,14 @@ impl Archiver {
         None
     }
 
-    /// Uploads another base backup. Returns false if the timeline has ended meanwhile.
+    /// Uploads another base backup. Returns false if the timeline has ended meanwhile, or a load has to come first.
     pub(crate) async fn add_base(
         &self,
         bucket: &dyn Bucket,
         at: &mut TimelineCursor,
         memory: &mut Option<LastPages>,
     ) -> Result<bool, RoundError> {
-        let (mut base, backup) = self.store.archive().base_backup(QUORUM_TIMEOUT).await?;
+        let (base, backup) = self.store.archive().base_backup(QUORUM_TIMEOUT).await?;
         if base.timeline != at.timeline || base.fingerprint_since > at.base.index {
             return Ok(false);
         }
@@ -251,6 +252,41 @@ impl Archiver {
         if at.next <= behind {
             return Ok(false);
         }
+        self.upload_later(bucket, at, base, backup, memory).await.map(|()| true)
+    }
+
+    /// Uploads the base backup that stands for the load at `at.next`. The inner error says why this node never can.
+    pub(crate) async fn add_base_of_load(
+        &self,
+        bucket: &dyn Bucket,
+        at: &mut TimelineCursor,
+        memory: &mut Option<LastPages>,
+    ) -> Result<io::Result<()>, RoundError> {
+        let Some((mut base, backup)) = self.store.archive().base_backup_of_load(at.next).await else {
+            return Ok(Err(io::Error::other("this node doesn't have that state any more")));
+        };
+        // The timeline may have got its name only after the load.
+        base.timeline.clone_from(&at.timeline);
+        self.recorder.announce(&place_of(&at.timeline)?, base.index).await?;
+        match self.upload_later(bucket, at, base, backup, memory).await {
+            Err(RoundError::Read(unpack::Error::Disk(error)))
+                if error.get_ref().is_some_and(|why| why.is::<LostState>()) =>
+            {
+                Ok(Err(io::Error::other(error)))
+            }
+            uploaded => uploaded.map(Ok),
+        }
+    }
+
+    /// Uploads a base backup that isn't the first one of its timeline.
+    async fn upload_later(
+        &self,
+        bucket: &dyn Bucket,
+        at: &mut TimelineCursor,
+        mut base: BaseBackup,
+        backup: BaseContent,
+        memory: &mut Option<LastPages>,
+    ) -> Result<(), RoundError> {
         base.previous = at.previous.clone();
         base.latest = base.latest.max(mem::take(&mut at.latest));
         let began = self.world.clock.now();
@@ -267,7 +303,7 @@ impl Archiver {
         let made = if now.abs_diff(began) > self.job.settings.base_every / 2 { now } else { began };
         at.base = DatedEntry { index: base.index, time: made };
         at.work = work;
-        Ok(true)
+        Ok(())
     }
 
     /// Uploads a base backup, and returns its name.
@@ -325,7 +361,7 @@ impl Archiver {
         bucket: &dyn Bucket,
         directory: &str,
         base: &BaseBackup,
-        BasePages { pin, changes, running }: BasePages,
+        BasePages { page_size, page_count, read_page, changes, running }: BasePages,
         purpose: &mut Purpose<'_>,
         memory: &mut Option<LastPages>,
     ) -> Result<String, RoundError> {
@@ -334,10 +370,6 @@ impl Archiver {
             Purpose::First(_) => self.inherited(base).await?,
             Purpose::Later(at) => Some(at.base_name.clone()).filter(|name| timelines::is_paged(name)),
         };
-        let page_size = pin.page_size as u32;
-        let page_count = (pin.size / u64::from(page_size)) as u32;
-        let read_page =
-            Box::new(move |number, page: &mut [u8]| pin.read_at(page, u64::from(number) * u64::from(page_size)));
         let mut source = Source { page_size, page_count, changed: None, reads_all: true, read_page };
         let objects: Arc<dyn Bucket> = self.background_bucket()?.into();
         let past = self.store.archive().recent_past().clone();
@@ -462,7 +494,7 @@ impl Archiver {
         if let Purpose::Later(at) = purpose
             && last.logged.elapsed() >= self.job.settings.every
         {
-            match self.upload_log_meanwhile(bucket, at).await {
+            match self.upload_log_meanwhile(bucket, at, base).await {
                 // The next leader uploads these entries.
                 Err(RoundError::Node(Error::LeaderNotFound | Error::QuorumLost | Error::LeadershipLost)) => {}
                 // The base backup continues despite this failure. It may have taken hours so far, and doesn't depend on
@@ -484,8 +516,13 @@ impl Archiver {
         if self.has_left(base) { Err(RoundError::Early) } else { Ok(()) }
     }
 
-    /// Uploads the new entries while a base backup is being uploaded.
-    async fn upload_log_meanwhile(&self, bucket: &dyn Bucket, at: &mut TimelineCursor) -> Result<(), RoundError> {
+    /// Uploads the new entries while `base` is being uploaded.
+    async fn upload_log_meanwhile(
+        &self,
+        bucket: &dyn Bucket,
+        at: &mut TimelineCursor,
+        base: &BaseBackup,
+    ) -> Result<(), RoundError> {
         if !self.store.is_leader() {
             return Err(Error::LeaderNotFound.into());
         }
@@ -494,8 +531,8 @@ impl Archiver {
         if progress.timeline == at.timeline && progress.fingerprint_since <= at.base.index {
             self.upload_log(bucket, at, progress.changed, Some(now)).await?;
             if at.next <= progress.changed {
-                // A load has ended the timeline, and the next one is more urgent than this base backup.
-                return Err(RoundError::Early);
+                // The entries wait for the base backup of a load, which is more urgent than any other.
+                return if at.next == base.index { Ok(()) } else { Err(RoundError::Early) };
             }
             self.record_complete(at, now);
             self.health().error = None;

@@ -18,7 +18,7 @@ use rqlite_store::timeline::TimelineState;
 /// Returns a sequence number for the segment that begins at `first`, for the case that there is no previous number to
 /// continue from. The number is far from all others, so the search for gaps never mistakes this segment for the
 /// successor of another one.
-fn first_number(first: u64) -> u64 {
+pub(super) fn first_number(first: u64) -> u64 {
     first.wrapping_mul(0x9e37_79b9_7f4a_7c15)
 }
 

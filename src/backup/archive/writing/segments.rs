@@ -8,12 +8,13 @@ use flate2::write::GzEncoder;
 use futures::StreamExt;
 
 use super::archiver::{Archiver, SEGMENT_BYTES, TimelineCursor, place_of};
+use super::position::first_number;
 use crate::access::pending_object::PendingObject;
 use crate::archive::timelines;
 use crate::leader::publisher_status::QUORUM_TIMEOUT;
 use crate::leader::round_error::RoundError;
 use rqlite_base::world::{Lane, UnixTime};
-use rqlite_db::command::ends_timeline;
+use rqlite_db::command::is_archived_as_base;
 use rqlite_objects::{self as objects, Bucket, Labels};
 use rqlite_store::archive::Archived;
 use rqlite_store::points::EntryId;
@@ -27,7 +28,7 @@ const SEGMENTS_PER_REPORT: u32 = 16;
 
 impl Archiver {
     /// Uploads the entries up to `upto`, which has a command, and records the progress in the cluster.
-    /// Stops before a load that [ends the timeline](ends_timeline), which leaves `at` short of `upto`.
+    /// Stops before a load whose [base backup](is_archived_as_base) is missing, which leaves `at` short of `upto`.
     /// `asked_at` is a time at which there was no later write yet.
     pub(crate) async fn upload_log(
         &self,
@@ -38,7 +39,14 @@ impl Archiver {
     ) -> Result<(), RoundError> {
         let mut segments = 0;
         let place = place_of(&at.timeline)?;
-        while at.next <= upto && !self.ends_before(at.next).await {
+        while at.next <= upto {
+            if self.is_load_of_base(at.next).await? {
+                if at.base.index < at.next {
+                    break;
+                }
+                // The break in the numbers makes the search for gaps read this segment.
+                at.number = first_number(at.next);
+            }
             self.recorder.announce(&place, upto).await?;
             let (last, latest) = self.upload_segment(bucket, at, upto).await?;
             at.segment = Some(at.next);
@@ -56,9 +64,9 @@ impl Archiver {
         Ok(())
     }
 
-    async fn ends_before(&self, index: u64) -> bool {
-        let entry = self.store.archive().archived(index, index).await.next().await;
-        entry.and_then(|entry| entry.ok()?.command).is_some_and(|command| ends_timeline(&command))
+    async fn is_load_of_base(&self, index: u64) -> io::Result<bool> {
+        let entry = self.store.archive().archived(index, index).await.next().await.transpose()?;
+        Ok(entry.and_then(|entry| entry.command).is_some_and(|command| is_archived_as_base(&command)))
     }
 
     /// Uploads as many entries as fit into a segment. Returns the last one, and the latest time of any.
@@ -82,7 +90,7 @@ impl Archiver {
             let mut is_complete = false;
             while !is_complete && let Some(entry) = entries.next().await {
                 let entry = entry?;
-                if entry.command.as_ref().is_some_and(ends_timeline) {
+                if entry.index > at.next && entry.command.as_ref().is_some_and(is_archived_as_base) {
                     break;
                 }
                 let head = entry.head(self.store.log().outcome(entry.index));

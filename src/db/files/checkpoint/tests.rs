@@ -75,22 +75,12 @@ fn the_recorded_end_of_the_wal_never_goes_back() {
 }
 
 #[test]
-#[should_panic = "a main file that is pinned"]
-fn a_pinned_file_cannot_change() {
-    with_frames(|database| {
-        let _pin = database.pin().unwrap();
-        begin(database);
-    });
-}
-
-#[test]
-#[should_panic = "after it has let checkpoints go on"]
+#[should_panic = "hasn't kept its beginning"]
 fn a_released_pin_cannot_be_read() {
     with_frames(|database| {
         let pin = database.pin().unwrap();
         pin.read(usize::MAX).unwrap();
         pin.rewind();
-        pin.read(1).unwrap();
     });
 }
 

@@ -2,7 +2,7 @@
 //! only they need.
 
 use super::{Kept, RecentPast, Run, State};
-use crate::files::pin::COPY_FREE_MIN;
+use crate::files::temporary::COPY_FREE_MIN;
 
 /// The recent past takes at most 1/`SHARE` of the disk space that would be free without it.
 const SHARE: u64 = 20;

@@ -12,8 +12,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use crate::files::pin::COPY_FREE_MIN;
-use crate::files::temporary::TemporaryFile;
+use crate::files::temporary::{COPY_FREE_MIN, TemporaryFile};
 use rqlite_base::world::{Disk, File, Open};
 
 /// Bytes of the slots that are in memory.

@@ -24,7 +24,7 @@ use crate::origin::Origin;
 use crate::statements::proposer::Sender;
 use crate::{Error, Store};
 use rqlite_base::progress::Meter;
-use rqlite_base::world::{Lane, spawn};
+use rqlite_base::world::Lane;
 use rqlite_db::check;
 use rqlite_db::command::{Barrier, Kind, Limits, Restore};
 use rqlite_db::pin::Pins;
@@ -42,8 +42,6 @@ const GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// How often a transfer looks at its progress, and the pause before it is tried again.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-const PURGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What is known about a recovered file. That decides how much of it is checked before the cluster is ready. The
 /// [rest follows](crate::upkeep::recovery_check) in the background.
@@ -99,11 +97,16 @@ impl Attempt {
         }
     }
 
+    pub fn report_failure(&self, failure: &str) {
+        self.store.consistency().note_recovery(failure);
+        tracing::warn!("auto-restore: {failure}");
+    }
+
     /// Whether another leader has come further, so that this attempt only takes space.
     pub fn is_overtaken(&self) -> bool {
         self.loads.raft.offered_attempt.load(Ordering::Relaxed) > self.number()
             || self.store.consistency().was_written()
-            || self.store.awaits_database()
+            || self.store.awaits_database() && !self.store.damage().is_damaged()
     }
 
     /// Removes the files. The outcome of [`Attempt::install`] must not be unknown.
@@ -217,12 +220,10 @@ impl Attempt {
     async fn commit(&self, restore: Restore) -> Result<(), Error> {
         let sender = Sender { term: Some(self.term), ..Sender::default() };
         match self.loads.proposer.propose_for(sender, Kind::Restore(restore), Limits::default()).await {
-            Ok(Proposed { index, response: Response::Done }) => {
+            Ok(Proposed { response: Response::Done, .. }) => {
                 self.loads.readers.close_stale();
                 self.loads.archive.wake();
-                // If the purge fails, the next join or start repeats it.
-                let raft = self.loads.raft.clone();
-                spawn(async move { drop(raft.purge_before_boot(index, PURGE_TIMEOUT).await) });
+                // The log is purged only when a node joins, so that members with the file needn't get a snapshot.
                 Ok(())
             }
             Ok(Proposed { response: Response::Refused(Refusal::Changed), .. }) => Err(Error::Changed),
