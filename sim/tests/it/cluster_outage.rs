@@ -133,3 +133,19 @@ fn a_node_that_leads_again_waits_before_it_reaps() {
         assert_eq!(members(&mut n1).await, 2);
     });
 }
+
+/// The replica is lost right after each join, while the leader's last attempt to connect to it still hangs.
+#[test]
+fn a_node_that_joins_again_is_not_reaped_for_its_earlier_absence() {
+    script::machines(["n1", NON_VOTER], async |[mut leader, mut replica]| {
+        leader.flags = &["-raft-reap-read-only-node-timeout=10s"];
+        leader.start().await;
+        for _ in 0..5 {
+            replica.join(&leader).await;
+            retry_get(&mut replica.client, "/readyz").await;
+            replica.lose().await;
+            sleep(Duration::from_secs(7)).await;
+            assert_eq!(get(&mut leader.client, "/status?key=store.nodes").await.as_array().map(Vec::len), Some(2));
+        }
+    });
+}
