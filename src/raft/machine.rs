@@ -290,13 +290,16 @@ impl Machine {
     /// From now on, keeps the pages that checkpoints overwrite for the duration `keep`, for time-travel queries. Must
     /// be called before anything is applied.
     pub fn keep_past(&mut self, keep: Duration) -> Arc<RecentPast> {
-        self.database.keep_past(keep, |applied| {
+        let past = self.database.keep_past(keep, |applied| {
             let applied = Applied::decode(applied).expect("a node can read what it writes");
             Point {
                 next: applied.last_applied.map_or(0, |id| id.index + 1),
                 time: UnixTime::from_millis(applied.time_ms),
             }
-        })
+        });
+        self.hold_loaded_states(0);
+        past.trim();
+        past
     }
 
     /// Sets the random name of the node's data directory. The commands `Recompute` and `Distrust` identify nodes by

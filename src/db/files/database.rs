@@ -145,7 +145,6 @@ impl Database {
         let past = Arc::new(RecentPast::open(&self.world, self.paths.past(), keep, describe, self.state.newest_run));
         self.past = Some(past.clone());
         self.tell_past();
-        past.trim();
         past
     }
 

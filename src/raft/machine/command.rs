@@ -383,7 +383,7 @@ impl Machine {
         }
         self.replace(load.path(), applied, Replacement::Entry)?;
         if commit.is_archived_as_base {
-            self.hold_loaded_state(log_id.index);
+            self.hold_loaded_states(log_id.index);
         }
         Ok(Response::Done)
     }

@@ -18,23 +18,28 @@ pub struct LoadedState {
 }
 
 impl Machine {
-    /// Returns the state after the load at `index`. After a restart, only the recent past may still have it.
+    /// Returns the state after the load at `index`.
     pub fn loaded_state(&self, index: u64) -> Option<LoadedState> {
-        if let Some(held) = self.unarchived_loads.iter().find(|held| held.index == index) {
-            return Some(held.clone());
-        }
-        let (image, applied) = self.database.recent_past()?.image_before(index)?;
-        let applied = Applied::decode(&applied).ok()?;
-        (applied.last_applied?.index == index).then_some(LoadedState { index, image, applied })
+        self.unarchived_loads.iter().find(|held| held.index == index).cloned()
     }
 
-    pub(super) fn hold_loaded_state(&mut self, index: u64) {
-        self.unarchived_loads.extend(self.loaded_state(index));
+    /// Holds the states from the index `from` on that a load can have made. Nothing on the disk marks them, so a start
+    /// holds every unarchived checkpoint of a loaded database that ends with a change.
+    pub(super) fn hold_loaded_states(&mut self, from: u64) {
+        let Some(past) = self.database.recent_past() else { return };
+        self.unarchived_loads.extend(past.images().into_iter().filter_map(|(image, applied)| {
+            let applied = Applied::decode(&applied).ok().filter(|applied| !applied.loaded_sha256.is_empty())?;
+            let index = applied.last_applied.filter(|last| applied.last_change == Some(*last))?.index;
+            (index >= from).then_some(LoadedState { index, image, applied })
+        }));
         self.release_archived_loads();
     }
 
     pub(super) fn release_archived_loads(&mut self) {
         let Applied { timeline, archived, .. } = &self.applied;
         self.unarchived_loads.retain(|held| !timeline.is_empty() && held.index > *archived);
+        if let Some(past) = self.database.recent_past() {
+            past.set_durable(!self.unarchived_loads.is_empty());
+        }
     }
 }
