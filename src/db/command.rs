@@ -63,6 +63,11 @@ pub fn is_archived_as_base(command: &Bytes) -> bool {
     matches!(part_of_load(command).and_then(|part| part.kind), Some(Kind::LoadCommit(commit)) if commit.is_archived_as_base)
 }
 
+/// Decodes `command` if it is a chunk of a load.
+pub fn load_chunk(command: &Bytes) -> Option<LoadChunk> {
+    if let Kind::LoadChunk(chunk) = part_of_load(command)?.kind? { Some(chunk) } else { None }
+}
+
 /// Returns an encoded command as the log archive stores it.
 pub fn for_archive(command: Bytes) -> Bytes {
     let Some(mut part) = part_of_load(&command) else { return command };

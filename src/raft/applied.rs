@@ -1,5 +1,6 @@
 //! The replicated state that isn't in the database itself. Each checkpoint stores it in `db.state`.
 
+use std::mem;
 use std::sync::Arc;
 
 use prost::Message;
@@ -77,6 +78,8 @@ pub struct Applied {
     /// The last run of each periodic duty.
     pub duties: Arc<[DutyRecord]>,
     pub times: Times,
+    /// The loads that the archive has yet to store as base backups, the oldest first.
+    pub unarchived_loads: Arc<[proto::UnarchivedLoad]>,
 }
 
 /// Times of entries, in milliseconds since 1970. Each is 0 if there is no such entry, and before format version 9.
@@ -93,6 +96,10 @@ pub struct Times {
 /// The names of the duties that the state machine knows about.
 pub const FULL_BACKUP: &str = "full_backup";
 pub const INSPECTION: &str = "inspection";
+
+/// Keeps the replicated state small during an outage of the object store. So many large loads take more of the log than
+/// the nodes keep for the archive, so the timeline has to end anyway.
+const UNARCHIVED_LOADS_MAX: usize = 128;
 
 impl Applied {
     /// Returns what the database began with. Before format version 9, only the last load is known.
@@ -114,6 +121,22 @@ impl Applied {
         } else if self.times.unsaved_ms > 0 {
             self.times.unsaved_ms = self.times.unsaved_ms.max(time_ms);
         }
+    }
+
+    /// Records that this is the state right after a load which the archive, if there is one, stores as a base backup.
+    pub(crate) fn record_load(&mut self, load_id: u64, index: u64, size: u64) {
+        if self.timeline.is_empty() || self.unarchived_loads.len() >= UNARCHIVED_LOADS_MAX {
+            return;
+        }
+        let mut loads = mem::take(&mut self.unarchived_loads).to_vec();
+        loads.push(proto::UnarchivedLoad { load_id, index, size, applied: self.encode().into() });
+        self.unarchived_loads = loads.into();
+    }
+
+    pub(crate) fn release_archived_loads(&mut self) {
+        let needed =
+            self.unarchived_loads.iter().filter(|load| !self.timeline.is_empty() && load.index > self.archived);
+        self.unarchived_loads = needed.cloned().collect();
     }
 
     pub(crate) fn record_duty(&mut self, record: DutyRecord) {
@@ -182,6 +205,7 @@ impl From<&Applied> for proto::Applied {
             scheduled_ms: applied.times.scheduled_ms,
             unsaved_ms: applied.times.unsaved_ms,
             restored_ms: applied.times.restored_ms,
+            unarchived_loads: applied.unarchived_loads.to_vec(),
         }
     }
 }
@@ -226,6 +250,7 @@ impl TryFrom<proto::Applied> for Applied {
                 unsaved_ms: message.unsaved_ms,
                 restored_ms: message.restored_ms,
             },
+            unarchived_loads: message.unarchived_loads.into(),
         })
     }
 }
@@ -269,6 +294,7 @@ mod tests {
             backup_location: "location".into(),
             duties: [DutyRecord { ran_ms: 16, ..DutyRecord::default() }].into(),
             times: Times { scheduled_ms: 17, unsaved_ms: 18, restored_ms: 19 },
+            unarchived_loads: [proto::UnarchivedLoad { index: 20, ..Default::default() }].into(),
         };
         assert_eq!(Applied::decode(&applied.encode()).unwrap(), applied);
     }

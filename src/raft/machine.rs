@@ -16,12 +16,12 @@ use crate::peer_refusal::PeerRefusal;
 mod abandoned;
 mod attempt;
 mod batch;
+mod capture;
 mod check;
 mod command;
 mod passed_over;
 mod steps;
 pub mod transaction;
-mod unarchived;
 
 #[cfg(test)]
 mod fixture;
@@ -49,7 +49,7 @@ use rqlite_base::sql::dump::TextEncoding;
 use rqlite_base::world::{Event, Look, Origin, UnixTime, World};
 use rqlite_db::SqlError;
 use rqlite_db::capture::Capture;
-use rqlite_db::changes::{self, Queue};
+use rqlite_db::changes;
 use rqlite_db::checkpoint::{Background, Outcome};
 use rqlite_db::current::CurrentDatabase;
 use rqlite_db::database::{Condition, Database, Fault, OpenError, Paths, Replacement};
@@ -62,7 +62,6 @@ use rqlite_db::rules::Rules;
 use rqlite_db::value::StatementResult;
 use rqlite_peer::Cluster;
 pub use steps::{Progress, Step};
-pub use unarchived::LoadedState;
 
 /// Outcome of a checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,8 +124,6 @@ pub struct Machine {
     /// `applied` as of the last checkpoint.
     last_checkpoint: Applied,
     load: Option<Load>,
-    /// See [`unarchived`].
-    unarchived_loads: Vec<LoadedState>,
     /// Records row changes for change data capture, if the replicated state has enabled that.
     capture: Option<Capture>,
     /// Limit on the bytes of recorded changes.
@@ -208,7 +205,6 @@ impl Machine {
             last_checkpoint: applied.clone(),
             applied,
             load: None,
-            unarchived_loads: Vec::new(),
             capture: None,
             changes_max: CHANGES_MAX,
             spools: Vec::new(),
@@ -290,16 +286,13 @@ impl Machine {
     /// From now on, keeps the pages that checkpoints overwrite for the duration `keep`, for time-travel queries. Must
     /// be called before anything is applied.
     pub fn keep_past(&mut self, keep: Duration) -> Arc<RecentPast> {
-        let past = self.database.keep_past(keep, |applied| {
+        self.database.keep_past(keep, |applied| {
             let applied = Applied::decode(applied).expect("a node can read what it writes");
             Point {
                 next: applied.last_applied.map_or(0, |id| id.index + 1),
                 time: UnixTime::from_millis(applied.time_ms),
             }
-        });
-        self.hold_loaded_states(0);
-        past.trim();
-        past
+        })
     }
 
     /// Sets the random name of the node's data directory. The commands `Recompute` and `Distrust` identify nodes by
@@ -653,6 +646,7 @@ impl Machine {
         observed.statement_bytes = self.applied.statement_bytes;
         observed.timeline.clone_from(&self.applied.timeline);
         observed.archived = self.applied.archived;
+        observed.unarchived_load = self.applied.unarchived_loads.first().map(|load| load.load_id);
         observed.backup_location.clone_from(&self.applied.backup_location);
         observed.duties = self.applied.duties.clone();
         observed.times = self.applied.times;
@@ -700,58 +694,6 @@ impl Machine {
 
             Outcome::Running => Checkpoint::Running,
         }
-    }
-
-    /// Returns a reader of the recorded row changes; `None` if changes aren't being recorded.
-    pub fn changes(&self) -> Option<changes::Reader> {
-        self.capture.as_ref().map(|capture| capture.queue(|queue| queue.reader()))
-    }
-
-    /// Sets how many bytes the recorded changes may take.
-    pub fn limit_changes(&mut self, bytes: u64) {
-        self.changes_max = bytes;
-        if let Some(capture) = &self.capture {
-            capture.queue(|queue| queue.limit(bytes));
-        }
-    }
-
-    /// Starts or stops recording row changes, according to the replicated state.
-    fn set_capture(&mut self) -> Result<(), Fault> {
-        let fault = Fault::io("cannot open the recorded changes");
-        if self.applied.captures && self.capture.is_none() {
-            let disk = &self.world.disk;
-            let directory = self.paths.changes();
-            let mut queue = Queue::open(disk, directory, self.applied.changes, self.changes_max).map_err(fault)?;
-            queue.remove_delivered(self.applied.delivered).map_err(fault)?;
-            self.capture = Some(Capture::new(queue));
-        }
-        if let Some(capture) = self.capture.take_if(|_| !self.applied.captures) {
-            capture.queue(|queue| queue.clear()).map_err(Fault::io("cannot remove the recorded changes"))?;
-        }
-        self.database.writer().record_changes(self.capture.clone());
-        Ok(())
-    }
-
-    /// Removes the oldest recorded changes if the disk is nearly full.
-    pub fn trim_changes(&mut self) -> Result<(), Fault> {
-        self.unless_faulted(|machine| {
-            let Some(capture) = &machine.capture else { return Ok(()) };
-            let removed = capture.queue(|queue| queue.evict_oldest());
-            machine.report_removed(removed.map_err(Fault::io("cannot remove recorded changes"))?);
-            Ok(())
-        })
-    }
-
-    fn close_changes(&mut self) {
-        self.capture = None;
-        self.database.writer().record_changes(None);
-    }
-
-    /// Makes the recorded changes durable. This must precede a checkpoint: a restart doesn't replay the entries before
-    /// the checkpoint, so their changes wouldn't be recorded again.
-    fn sync_changes(&self) -> Result<(), Fault> {
-        let synced = self.capture.as_ref().map_or(Ok(()), |capture| capture.queue(|queue| queue.sync()));
-        synced.map_err(Fault::io("cannot sync the recorded changes"))
     }
 
     fn set_foreign_keys(&mut self, on: bool) {

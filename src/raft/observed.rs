@@ -59,6 +59,8 @@ pub struct Observed {
     /// The log archive's timeline that continues from this database, and the index of the last archived entry.
     pub timeline: String,
     pub archived: u64,
+    /// Index of the first entry of the oldest load that the archive still has to read from the log.
+    pub unarchived_load: Option<u64>,
     /// As in [`Applied`](super::applied::Applied).
     pub backup_location: String,
     pub origin: String,

@@ -5,6 +5,7 @@ pub mod archive;
 pub mod changes;
 pub mod course;
 pub mod ids;
+mod logged_file;
 mod narrowing;
 pub mod origin;
 pub mod points;

@@ -112,7 +112,6 @@ pub async fn check_everything(
                     && options.disk_bytes.is_none()
                     && shared.history().reached.count(Event::ArchiveGivenUpOnFullDisk) == 0
                     && store.lost().is_empty()
-                    && !has_lost_a_loaded_state(log, shared)
                     && shared.history().booted.is_empty();
                 let worlds = [false, true].map(|is_upgraded| machines[0].restorer(&random, is_upgraded, shared));
                 archive::check(&worlds, index, [clocks_agree, is_alone, is_unbroken], &store.lost(), random, shared)
@@ -313,12 +312,4 @@ async fn check_temporary_files(client: &mut Client, machines: &[Machine], shared
         left = temporary_files();
     }
     shared.history().record_check(invariants::temporary::check(&left));
-}
-
-/// Whether a leader has said that it lacks the state of a large load, and has one of the reasons that the guide names.
-fn has_lost_a_loaded_state(log: &NodeLogs, shared: &Shared) -> bool {
-    let has_warned = |text: &str| log.warnings().iter().any(|warning| warning.contains(text));
-    let has_short_past =
-        shared.history().reached.count(Event::SnapshotInstalled) > 0 || has_warned("the recent past begins anew");
-    has_short_past && has_warned("with the load at log entry")
 }

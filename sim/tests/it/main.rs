@@ -73,5 +73,6 @@ mod store_outage;
 mod store_traffic;
 mod takeover;
 mod transactions;
+mod unarchived_load;
 mod versions;
 mod vfs;

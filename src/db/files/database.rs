@@ -145,11 +145,8 @@ impl Database {
         let past = Arc::new(RecentPast::open(&self.world, self.paths.past(), keep, describe, self.state.newest_run));
         self.past = Some(past.clone());
         self.tell_past();
+        past.trim();
         past
-    }
-
-    pub fn recent_past(&self) -> Option<&Arc<RecentPast>> {
-        self.past.as_ref()
     }
 
     /// Tells the recent past which state the main file has.

@@ -139,6 +139,17 @@ pub(crate) fn page_count(header: &[u8; 100]) -> Option<u32> {
     (header[counter] == header[copy] && pages > 0).then_some(pages)
 }
 
+/// Makes the header of a database of `size` bytes that of a main file: it is in WAL mode, and has a valid number of
+/// pages. Returns that number.
+pub fn adapt_header(header: &mut [u8; 100], size: u64) -> u32 {
+    let pages = page_count(header).unwrap_or((size / page_size(header) as u64) as u32);
+    let [counter, copy] = COUNTERS;
+    header[18..20].fill(2);
+    header[28..32].copy_from_slice(&pages.to_be_bytes());
+    header.copy_within(counter, copy.start);
+    pages
+}
+
 fn identity(
     disk: &dyn Disk,
     path: &Path,

@@ -34,7 +34,7 @@ use crate::files::main_file::{self, MainFile};
 use crate::files::page_set::PageSet;
 use crate::semantics::authorizer::Role;
 use image::RecentImage;
-use rqlite_base::world::{Open, UnixTime, World};
+use rqlite_base::world::{UnixTime, World};
 
 /// Returns the position in the log that an encoded replicated state has reached.
 pub type Describe = fn(&[u8]) -> Point;
@@ -106,8 +106,6 @@ struct State {
     saved: PageSet,
     changed: Option<PageSet>,
     changes_taken: u64,
-    /// Whether new runs are synced.
-    is_durable: bool,
 }
 
 struct Kept {
@@ -248,26 +246,12 @@ impl RecentPast {
         if !self.make_room(&run) {
             return Ok(false);
         }
-        write(&run).and_then(|()| self.sync(&run)).inspect_err(|_| self.remove_run(&run))?;
+        write(&run).inspect_err(|_| self.remove_run(&run))?;
         let kept = self.kept(run);
         let mut state = self.state.lock();
         state.runs.push_back(kept);
         state.applied = None;
         Ok(true)
-    }
-
-    /// Sets whether new runs have to survive a power failure. Usually they aren't worth an fsync.
-    pub fn set_durable(&self, is_durable: bool) {
-        self.state.lock().is_durable = is_durable;
-    }
-
-    fn sync(&self, run: &Run) -> io::Result<()> {
-        if !self.state.lock().is_durable {
-            return Ok(());
-        }
-        let disk = &*self.world.disk;
-        disk.open(&Run::path(&self.directory, run.id), Open::Write)?.sync()?;
-        self.directory.ancestors().take(2).try_for_each(|directory| disk.sync_dir(directory))
     }
 
     /// Discards the recent past, unless the run was `saved`. With a gap in the chain no earlier state can be read, so
@@ -343,17 +327,6 @@ impl RecentPast {
         let mut state = self.state.lock();
         let (number, _) =
             self.numbered_points(&state).filter(|(_, point)| point.next <= index.saturating_add(1)).last()?;
-        self.image(&mut state, number)
-    }
-
-    /// Opens all points that haven't been removed yet, however old they are. Also returns their replicated states.
-    pub fn images(self: &Arc<Self>) -> Vec<(Arc<dyn Image>, Bytes)> {
-        let mut state = self.state.lock();
-        (state.first.max(state.floor)..=state.end()).filter_map(|number| self.image(&mut state, number)).collect()
-    }
-
-    /// Opens the state before the run with this `number`, if that is a point.
-    fn image(self: &Arc<Self>, state: &mut State, number: u64) -> Option<(Arc<dyn Image>, Bytes)> {
         let (applied, page_size, page_count) = match state.runs.get((number - state.first) as usize) {
             Some(Kept { run, .. }) => (run.applied.clone()?, run.page_size, run.page_count),
             None => {

@@ -5,8 +5,8 @@
 //! length of the head u32 | its CRC32C u32 | protobuf `Run` | page | its CRC32C u32 | page | …      (little-endian)
 //! ```
 //!
-//! Runs are fsynced only while the log archive needs them for a load, because that slows down each checkpoint. If a
-//! power failure damages a run, its checksums detect that.
+//! Runs aren't fsynced, because that would slow down every checkpoint. If a power failure damages a run, its checksums
+//! detect that.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -222,7 +222,7 @@ impl Machine {
         if let Some(archived) = settings.archived {
             self.applied.archived = archived;
         }
-        self.release_archived_loads();
+        self.applied.release_archived_loads();
         self.cluster.set(self.applied.cluster_info());
         Ok(Response::Done)
     }
@@ -381,10 +381,10 @@ impl Machine {
         if commit.unchanged_since.is_some() {
             applied.foreign_keys = self.applied.foreign_keys;
         }
-        self.replace(load.path(), applied, Replacement::Entry)?;
         if commit.is_archived_as_base {
-            self.hold_loaded_states(log_id.index);
+            applied.record_load(commit.load_id, log_id.index, commit.size);
         }
+        self.replace(load.path(), applied, Replacement::Entry)?;
         Ok(Response::Done)
     }
 
@@ -411,6 +411,7 @@ impl Machine {
             incarnation: boot.incarnation.clone(),
             discarded_by_boot: Some(log_id),
             timeline: String::new(),
+            unarchived_loads: Default::default(),
             ..loaded
         };
         self.replace(spool.file.path(), applied, Replacement::Entry)?;

@@ -37,11 +37,12 @@ use rqlite_db::pin::RunningBackup;
 use rqlite_raft::Raft;
 use rqlite_raft::applied::{Applied, Times};
 use rqlite_raft::convert::{self, log_id};
-use rqlite_raft::machine::{LoadedState, Machine, Pinned};
+use rqlite_raft::machine::{Machine, Pinned};
 use rqlite_raft::observed::Observed;
 use rqlite_raft::runs;
 use rqlite_raft::types::proto;
 
+pub use super::logged_file::LoggedFile;
 pub use rqlite_raft::archive::{Archived, Damaged, Decoder};
 pub use rqlite_raft::runs::{Run, UNNAMED, is_maintenance};
 
@@ -74,11 +75,6 @@ pub enum BaseContent {
     Pages(BasePages),
 }
 
-/// Why the state right after a load can't be read from this node's recent past.
-#[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub struct LostState(io::Error);
-
 /// Fills a buffer with the page of this number, counted from 0. Pages are read in ascending order.
 pub type ReadPage = Box<dyn FnMut(u32, &mut [u8]) -> io::Result<()> + Send>;
 
@@ -87,6 +83,8 @@ pub struct BasePages {
     pub page_size: u32,
     pub page_count: u32,
     pub read_page: ReadPage,
+    /// Set if the pages come from the log, from which they have to be fetched before they are read.
+    pub logged: Option<LoggedFile>,
     /// The pages that have changed since the last base backup that this process began.
     pub changes: Changes,
     pub running: RunningBackup,
@@ -147,6 +145,8 @@ pub struct BaseBackup {
     /// The highest timestamp of any entry since the previous base backup. It can be later than `time`, because
     /// timestamps go backwards after a clock was wrong.
     pub latest: UnixTime,
+    /// Whether it stands for a load, so that no replay leads to it.
+    pub is_of_load: bool,
     pub(crate) applied: Applied,
 }
 
@@ -172,6 +172,7 @@ impl BaseBackup {
             previous: self.previous.timeline.clone(),
             previous_end: self.previous.index,
             latest_ms: self.latest.as_millis(),
+            is_of_load: self.is_of_load,
         };
         message.encode_to_vec()
     }
@@ -183,7 +184,7 @@ impl BaseBackup {
         let base = Self::new(applied, message.version).ok_or(InvalidDescription::NothingApplied)?;
         let latest = base.latest.max(UnixTime::from_millis(message.latest_ms));
         let previous = TimelineEntry { timeline: message.previous, index: message.previous_end };
-        Ok(Self { previous, latest, ..base })
+        Ok(Self { previous, latest, is_of_load: message.is_of_load, ..base })
     }
 
     /// Returns the last entry that the file contains.
@@ -225,7 +226,8 @@ impl BaseBackup {
             version,
             previous: Default::default(),
             latest: UnixTime::from_millis(applied.time_ms),
-            applied,
+            is_of_load: false,
+            applied: Applied { unarchived_loads: Arc::default(), ..applied },
         })
     }
 }
@@ -305,6 +307,12 @@ impl Archive {
         from: u64,
         upto: u64,
     ) -> impl Stream<Item = io::Result<Archived>> + Send + Unpin + use<> {
+        let stored = |entry: Archived| Archived { command: entry.command.map(for_archive), ..entry };
+        self.entries(from, upto).await.map(move |entry| entry.map(stored))
+    }
+
+    /// Like [`Self::archived`], but all chunks of loads have their data.
+    async fn entries(&self, from: u64, upto: u64) -> impl Stream<Item = io::Result<Archived>> + Send + Unpin + use<> {
         let applied = self.raft.machine.call(|machine| machine.applied().clone()).await;
         let discarded = applied.discarded_by_boot.filter(|void| void.index >= from);
         let error =
@@ -316,8 +324,7 @@ impl Archive {
         let here = self.raft.log.archived(from.max(purged.index + 1), upto, skipped.clone());
         let elsewhere = self.raft.fetch_entries(from, upto, purged);
         let elsewhere = elsewhere.map(move |entry| entry.map(|entry| Archived::of(entry, &skipped)));
-        let stored = |entry: Archived| Archived { command: entry.command.map(for_archive), ..entry };
-        stream::iter(error).chain(elsewhere).chain(here).map(move |entry| entry.map(stored))
+        stream::iter(error).chain(elsewhere).chain(here)
     }
 
     /// Whether this node's log, or another voter's, has the entry at `index` that was proposed in `term`.
@@ -471,7 +478,10 @@ impl Archive {
             let page_count = (pin.size / u64::from(page_size)) as u32;
             let read_page: ReadPage =
                 Box::new(move |number, page| pin.read_at(page, u64::from(number) * u64::from(page_size)));
-            (BaseContent::Pages(BasePages { page_size, page_count, read_page, changes, running }), applied)
+            (
+                BaseContent::Pages(BasePages { page_size, page_count, read_page, logged: None, changes, running }),
+                applied,
+            )
         } else {
             let options = Options { format: Format::Binary, compress: true, noleader: false, timeout };
             let (backup, applied) = self.backups.backup_with_state(options).await?;
@@ -480,20 +490,24 @@ impl Archive {
         Ok((BaseBackup::new(applied, release()).ok_or(Error::NotReady)?, content))
     }
 
-    /// Starts a base backup of the state right after the load at `index`, if this node still has that state.
-    pub async fn base_backup_of_load(&self, index: u64) -> Option<(BaseBackup, BaseContent)> {
-        let LoadedState { image, applied, .. } =
-            self.raft.machine.call(move |machine| machine.loaded_state(index)).await?;
+    /// Starts a base backup of the state right after the load at `index`. Fails if no voter's log has that load any more.
+    pub async fn base_backup_of_load(&self, index: u64) -> io::Result<(BaseBackup, BaseContent)> {
+        let loads = self.raft.machine.call(|machine| machine.applied().unarchived_loads.clone()).await;
+        let unknown = || io::Error::other("the cluster has no record of that load");
+        let load = loads.iter().find(|load| load.index == index).ok_or_else(unknown)?;
+        let applied = Applied::decode(&load.applied).map_err(io::Error::other)?;
+        let base = BaseBackup { is_of_load: true, ..BaseBackup::new(applied, release()).ok_or_else(unknown)? };
+        let mut file = LoggedFile::new(load, self.entries(load.load_id, index).await.boxed());
+        let (page_size, page_count) = file.begin().await?;
         let pages = BasePages {
-            page_size: image.page_size() as u32,
-            page_count: image.page_count(),
-            read_page: Box::new(move |number, page| {
-                image.read(number + 1, page).map_err(|why| io::Error::other(LostState(why)))
-            }),
+            page_size,
+            page_count,
+            read_page: Box::new(file.reader()),
+            logged: Some(file),
             changes: Changes::default(),
             running: self.backups.pins.begin_backup(),
         };
-        Some((BaseBackup::new(applied, release())?, BaseContent::Pages(pages)))
+        Ok((base, BaseContent::Pages(pages)))
     }
 
     /// Waits until the archive has every change of the database up to the entry at `index`. Returns the index up to

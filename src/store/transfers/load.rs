@@ -222,10 +222,10 @@ impl Loads {
         mut received: Received,
         unchanged_since: Option<u64>,
     ) -> Result<(Option<Executed>, u64), Error> {
+        // A commit with `unchanged_since` can be refused, and would then leave no state to back up.
         received.is_archived_as_base = received.content == LoadContent::Database
-            // A commit that is refused leaves no state to back up.
-&& unchanged_since.is_none()
-&& (received.length >= BASE_BACKUP_BYTES || self.world.chaos.should_inject("history: a load as a base"))
+            && unchanged_since.is_none()
+            && (received.length >= BASE_BACKUP_BYTES || self.world.chaos.should_inject("history: a load as a base"))
             && self.archive.has_runs().await?;
         let load_id = self.stage(file, &received).await?;
         self.commit(LoadCommit { unchanged_since, ..received.into_commit(load_id) }, None).await

@@ -146,16 +146,19 @@ impl Checkpointer {
 
     async fn is_due(&self) -> Result<bool, Fault> {
         let options = &self.options.checkpoint;
-        let (frames, applied, clean) = self
+        let (frames, applied, clean, frees_load) = self
             .raft
             .machine
             .call(|machine| {
                 let index = |applied: &rqlite_raft::applied::Applied| applied.last_applied.map_or(0, |id| id.index);
-                Ok((machine.wal_frames()?, index(machine.applied()), index(machine.last_checkpoint())))
+                let (now, before) = (machine.applied(), machine.last_checkpoint());
+                // The log needs the chunks of a load only until the archive has it.
+                let frees_load = now.unarchived_loads.len() < before.unarchived_loads.len();
+                Ok((machine.wal_frames()?, index(now), index(before), frees_load))
             })
             .await?;
         let wal_is_due = options.wal_bytes > 0 && frames * PAGE_SIZE >= options.wal_bytes;
-        Ok(wal_is_due || applied - clean >= options.entries || self.keeps_too_much())
+        Ok(wal_is_due || frees_load || applied - clean >= options.entries || self.keeps_too_much())
     }
 
     /// Tries to make a checkpoint, step by step.

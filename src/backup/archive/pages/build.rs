@@ -22,7 +22,7 @@ use rqlite_db::page_set::PageSet;
 use rqlite_store::archive::ReadPage;
 
 /// Bytes that are examined in one job.
-const BATCH_BYTES: usize = 1 << 20;
+pub(super) const BATCH_BYTES: usize = 1 << 20;
 
 /// Maximum number of changed pages that a root lists.
 const CHANGED_MAX: usize = 16_384;

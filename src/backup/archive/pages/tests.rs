@@ -146,7 +146,7 @@ impl Site {
             renew_after,
             new_path,
         };
-        let source = Source { page_size: PAGE as u32, page_count, changed, reads_all: false, read_page };
+        let source = Source { page_size: PAGE as u32, page_count, changed, reads_all: false, read_page, logged: None };
         let mut upload = Upload::begin(&self.world, self.bucket.clone(), request, source).await.unwrap();
         while upload.step().await.unwrap() {}
         let (root, predecessor, _) = upload.finish(&base).await.unwrap();

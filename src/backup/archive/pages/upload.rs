@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::Task;
-use super::build::{Batch, Builder, Filled, Plan};
+use super::build::{BATCH_BYTES, Batch, Builder, Filled, Plan};
 use super::download::PagedBase;
 use super::map::{Map, NewPath};
 use super::root::{Object, ObjectId, Root};
@@ -24,7 +24,7 @@ use rqlite_base::world::panics::spawn_contained;
 use rqlite_base::world::{Lane, World};
 use rqlite_db::page_set::PageSet;
 use rqlite_objects::{Bucket, Condition, Labels};
-use rqlite_store::archive::{BaseBackup, ReadPage};
+use rqlite_store::archive::{BaseBackup, LoggedFile, ReadPage};
 
 /// Size of an object. An object of this size is sent in one request, even after encryption has made it larger.
 const OBJECT_BYTES: usize = 4 << 20;
@@ -72,6 +72,7 @@ pub(crate) struct Source {
     /// Whether the pages that aren't in `changed` are read and compared too.
     pub reads_all: bool,
     pub read_page: ReadPage,
+    pub logged: Option<LoggedFile>,
 }
 
 /// The inputs of a base backup other than the database.
@@ -92,6 +93,9 @@ pub(crate) struct Request<'a> {
 /// A base backup whose objects are being sent.
 pub(crate) struct Upload {
     builder: Lane<Option<Builder>>,
+    logged: Option<LoggedFile>,
+    /// The most bytes of pages that one batch reads.
+    batch_bytes: usize,
     packers: VecDeque<Lane<Packer>>,
     packing: VecDeque<oneshot::Receiver<Batch>>,
     sender: Sender,
@@ -119,7 +123,7 @@ impl Upload {
     ) -> Result<Self, Error> {
         let Request { directory, index, predecessor, encrypt_to, unsound, renew_after, new_path } = request;
         let keys = hash(encrypt_to.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect::<String>().as_bytes());
-        let Source { page_size, page_count, changed, reads_all, read_page } = source;
+        let Source { page_size, page_count, changed, reads_all, read_page, logged } = source;
         let is_small = world.chaos.should_inject("history: small objects");
         let (fan_out, object_bytes) =
             if is_small { (SMALL_FAN_OUT, SMALL_OBJECT_BYTES) } else { (FAN_OUT, OBJECT_BYTES) };
@@ -137,6 +141,7 @@ impl Upload {
         let mut plan =
             Plan { page_count, changed, reads_all, evacuated, id, directory: directory.into(), now, object_bytes };
         plan.compact(&root, renew_after);
+        let batch_bytes = BATCH_BYTES + (root.shape.fan_out * page_size) as usize;
         let builder = Lane::background(&*world.lanes, "backup", None);
         builder.call(move |builder| Builder::new(root, map, plan, read_page).map(|new| *builder = Some(new))).await?;
         let packers =
@@ -150,20 +155,27 @@ impl Upload {
             bytes: 0,
             transfer: None,
         };
-        Ok(Self { builder, packers: packers.collect(), packing: VecDeque::new(), sender })
+        Ok(Self { builder, logged, batch_bytes, packers: packers.collect(), packing: VecDeque::new(), sender })
     }
 
     async fn build<T: Send + 'static>(
-        &self,
+        &mut self,
         job: impl FnOnce(&mut Builder) -> io::Result<T> + Send + 'static,
     ) -> io::Result<T> {
         self.builder.call(|builder| job(builder.as_mut().expect("it is there until the end"))).await
     }
 
+    async fn examine(&mut self) -> io::Result<Option<Batch>> {
+        if let Some(logged) = &mut self.logged {
+            logged.fetch(self.batch_bytes).await?;
+        }
+        self.build(Builder::examine).await
+    }
+
     /// Does a small part of the work. Returns false once the object store has all objects.
     pub(crate) async fn step(&mut self) -> Result<bool, Error> {
         while self.packing.len() <= self.packers.len()
-            && let Some(batch) = self.build(Builder::examine).await?
+            && let Some(batch) = self.examine().await?
         {
             self.packers.rotate_left(1);
             self.packing.push_back(self.packers[0].begin(|packer| batch.pack(packer)));

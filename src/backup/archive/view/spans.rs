@@ -33,6 +33,7 @@ pub(crate) struct Span<'a> {
     pub segments: Vec<Indexed>,
     /// Index of the next base backup, if there is one.
     pub end: Option<u64>,
+    next_base: Option<&'a Indexed>,
 }
 
 /// How far a replay gets with the segments of a span.
@@ -74,7 +75,7 @@ impl<'a> Spans<'a> {
             segments.push(segment);
         }
         self.shared = segments.last().cloned();
-        Ok(Some(Span { directory: &self.timeline.directory, base, segments, end }))
+        Ok(Some(Span { directory: &self.timeline.directory, base, segments, end, next_base: later.first() }))
     }
 }
 
@@ -150,7 +151,14 @@ impl Span<'_> {
         }
         let gap = if self.end > Some(next) { unless_there(next).await? } else { None };
         // The base backup of a load is uploaded before its entry.
-        Ok(Extent { last: last.filter(|last| last.index > self.base.index), gap, ends_at_load: self.end == Some(next) })
+        let ends_at_load = match self.next_base.filter(|base| base.index == next) {
+            Some(base) => match timelines::describe(&**bucket, &base.object.name).await {
+                Err(error) if error.affects_one_object() => false,
+                described => described?.is_of_load,
+            },
+            None => false,
+        };
+        Ok(Extent { last: last.filter(|last| last.index > self.base.index), gap, ends_at_load })
     }
 
     /// Returns the extent of a span whose segments reach the load at `index`, which needs its own base backup.

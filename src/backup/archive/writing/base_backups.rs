@@ -15,7 +15,6 @@ use tokio::time::{Instant, timeout_at};
 
 use super::archiver::{ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, TimelineCursor, backoff_until, place_of};
 use crate::access::pending_object::sweep;
-use crate::access::unpack;
 use crate::archive::pages::{LastPages, PagedBase, Predecessor, Request, Source, Upload};
 use crate::archive::timelines::{self, Indexed, Timeline};
 use crate::leader::publisher_status::QUORUM_TIMEOUT;
@@ -25,7 +24,7 @@ use rqlite_base::world::{Event, UnixTime};
 use rqlite_db::page_set::PageSet;
 use rqlite_objects::{Bucket, Labels, Location};
 use rqlite_store::Error;
-use rqlite_store::archive::{ArchiveProgress, BaseBackup, BaseContent, BasePages, LostState};
+use rqlite_store::archive::{ArchiveProgress, BaseBackup, BaseContent, BasePages};
 use rqlite_store::backup::Backup;
 use rqlite_store::points::{DatedEntry, EntryId, TimelineEntry};
 use rqlite_store::timeline::TimelineState;
@@ -262,20 +261,14 @@ impl Archiver {
         at: &mut TimelineCursor,
         memory: &mut Option<LastPages>,
     ) -> Result<io::Result<()>, RoundError> {
-        let Some((mut base, backup)) = self.store.archive().base_backup_of_load(at.next).await else {
-            return Ok(Err(io::Error::other("this node doesn't have that state any more")));
+        let (mut base, backup) = match self.store.archive().base_backup_of_load(at.next).await {
+            Ok(begun) => begun,
+            Err(why) => return Ok(Err(why)),
         };
         // The timeline may have got its name only after the load.
         base.timeline.clone_from(&at.timeline);
         self.recorder.announce(&place_of(&at.timeline)?, base.index).await?;
-        match self.upload_later(bucket, at, base, backup, memory).await {
-            Err(RoundError::Read(unpack::Error::Disk(error)))
-                if error.get_ref().is_some_and(|why| why.is::<LostState>()) =>
-            {
-                Ok(Err(io::Error::other(error)))
-            }
-            uploaded => uploaded.map(Ok),
-        }
+        self.upload_later(bucket, at, base, backup, memory).await.map(Ok)
     }
 
     /// Uploads a base backup that isn't the first one of its timeline.
@@ -361,7 +354,7 @@ impl Archiver {
         bucket: &dyn Bucket,
         directory: &str,
         base: &BaseBackup,
-        BasePages { page_size, page_count, read_page, changes, running }: BasePages,
+        BasePages { page_size, page_count, read_page, logged, changes, running }: BasePages,
         purpose: &mut Purpose<'_>,
         memory: &mut Option<LastPages>,
     ) -> Result<String, RoundError> {
@@ -370,7 +363,7 @@ impl Archiver {
             Purpose::First(_) => self.inherited(base).await?,
             Purpose::Later(at) => Some(at.base_name.clone()).filter(|name| timelines::is_paged(name)),
         };
-        let mut source = Source { page_size, page_count, changed: None, reads_all: true, read_page };
+        let mut source = Source { page_size, page_count, changed: None, reads_all: true, read_page, logged };
         let objects: Arc<dyn Bucket> = self.background_bucket()?.into();
         let past = self.store.archive().recent_past().clone();
         let new_path = Arc::new(move || past.scratch_path());

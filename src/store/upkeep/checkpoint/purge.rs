@@ -41,7 +41,8 @@ pub(crate) struct Retention {
     /// Index of the oldest snapshot that is being sent.
     pub outgoing: Option<u64>,
     /// Index of the last archived entry; `None` if there is no archive. That entry is kept too, because a leader uses
-    /// it to verify that the archive belongs to the same log.
+    /// it to verify that the archive belongs to the same log. While the base backup of a load is missing, this is at most
+    /// the first entry of that load.
     pub archived: Option<u64>,
     /// Free disk space in bytes.
     pub free: u64,
@@ -96,7 +97,8 @@ impl Checkpointer {
         }
         let archived = {
             let observed = self.observed.lock();
-            (!observed.timeline.is_empty()).then_some(observed.archived)
+            let needed = observed.archived.min(observed.unarchived_load.unwrap_or(u64::MAX));
+            (!observed.timeline.is_empty()).then_some(needed)
         };
         Retention {
             checkpoint,

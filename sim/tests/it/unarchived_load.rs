@@ -1,0 +1,55 @@
+//! A large load while the object store is away. A leader that has never had the loaded state archives it afterwards.
+
+use std::time::Duration;
+
+use bucket::Outcome;
+use serde_json::json;
+
+use crate::script::{self, BACKUP, CALL_TIMEOUT, NAME, Scene, hand_over};
+
+/// Returns a database of more than 16 MiB that isn't in WAL mode.
+fn large_database() -> Vec<u8> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let sql = "CREATE TABLE t(a PRIMARY KEY); INSERT INTO t VALUES ('loaded');
+               CREATE TABLE ballast AS SELECT zeroblob(17 << 20)";
+    rusqlite::Connection::open(file.path()).unwrap().execute_batch(sql).unwrap();
+    std::fs::read(file.path()).unwrap()
+}
+
+#[test]
+fn a_leader_that_has_got_a_snapshot_archives_the_load_before_it() {
+    script::with_store("0..1", async |scene: Scene| {
+        let settings = scene.settings(true, NAME, &json!({"interval": "never", "history": {"every": "1s"}}));
+        let mut nodes = scene.start_three(&settings, BACKUP).await;
+        nodes[0].write().await;
+        let leader = nodes.iter().position(script::Node::leads).expect("there is a leader");
+        nodes.rotate_left(leader);
+        let [mut first, _second, mut third] = nodes;
+        first.end_invariants();
+        third.kill().await;
+        for _ in 0..3 {
+            first.write().await;
+        }
+        let before = first.wait_for_archive().await;
+        let timeline = before.split('/').next().unwrap();
+        // The log is kept for a follower until it has been away for a while.
+        tokio::time::sleep(Duration::from_secs(40)).await;
+
+        scene.decide(|what, key| (what == "PutObject" && key.contains("/pages/")).then_some(Outcome::Refused(400)));
+        let answer = first.client.post("/db/load", large_database(), CALL_TIMEOUT).await.unwrap();
+        assert_eq!(answer.status, 200, "{}", answer.text());
+        let loaded = first.status("store.db_applied_index").await;
+        first.rows = vec!["loaded".into()];
+        first.write().await;
+        first.client.post("/snapshot?trailing_logs=1", "", CALL_TIMEOUT).await.unwrap();
+        third.start().await;
+        hand_over(&mut first.client, third.name()).await;
+        assert_eq!(script::get(&mut third.client, "/debug/vars").await["store"]["num_restores"], 1);
+        first.start().await;
+        script::retry_get(&mut first.client, "/readyz").await;
+        scene.decide(|_, _| None);
+
+        assert!(third.wait_for_archive().await.starts_with(timeline));
+        assert_eq!(scene.restored(NAME, &json!({"at": format!("{timeline}/{loaded}")})).await, ["loaded"]);
+    });
+}
