@@ -2,11 +2,13 @@
 
 use futures::future::{LocalBoxFuture, ready};
 
-use super::error::Error;
-use super::session::Session;
-use super::{
-    backup, cluster, compare, export, import, log, named_points, promote, restore, set, sql, sysdump, time_travel,
-};
+use crate::error::Error;
+use crate::files::{backup, export, import, restore};
+use crate::operations::{cluster, promote, sysdump};
+use crate::past::{compare, log, named_points, time_travel};
+use crate::session::Session;
+use crate::set;
+use crate::statements::sql;
 use rqlite_base::sql::Splitter;
 
 /// A dot command.

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use tokio_rustls::rustls;
 
-use super::node_error::says_nothing_was_written;
+use crate::node_error::says_nothing_was_written;
 
 /// Maximum size in bytes of a line, a statement or a transaction, which the shell keeps in memory.
 pub(crate) const LENGTH_MAX: usize = 64 << 20;

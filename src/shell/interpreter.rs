@@ -3,14 +3,16 @@
 use std::io::BufRead;
 use std::path::Path;
 
-use super::command::{self, Action, Line};
-use super::error::Error;
-use super::input::next_line;
-use super::pending::{Stage, Transaction};
-use super::session::Session;
-use super::source::ScriptSource;
-use super::sql::{self, end_source};
-use super::{names, source_file, transaction};
+use crate::command::{self, Action, Line};
+use crate::error::Error;
+use crate::files::source_file;
+use crate::names;
+use crate::session::Session;
+use crate::statements::pending::{Stage, Transaction};
+use crate::statements::source::ScriptSource;
+use crate::statements::sql::{self, end_source};
+use crate::statements::transaction;
+use crate::terminal::input::next_line;
 
 /// Maximum nesting depth of `.read`.
 const FILES_MAX: usize = 16;

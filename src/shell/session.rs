@@ -7,16 +7,16 @@ use std::sync::Arc;
 
 use terminal_size::{Height, Width};
 
-use super::client::Client;
-use super::error::Error;
-use super::interrupt::Interrupts;
-use super::measure::Measure;
-use super::pending::Stage;
-use super::render::Writer;
-use super::results::{Sink, Spool, Value, Written};
-use super::script::Script;
-use super::settings::Settings;
-use super::source::{ScriptLine, ScriptSource};
+use crate::connection::client::Client;
+use crate::connection::results::{Sink, Spool, Value, Written};
+use crate::error::Error;
+use crate::output::measure::Measure;
+use crate::output::render::Writer;
+use crate::settings::Settings;
+use crate::statements::pending::Stage;
+use crate::statements::script::Script;
+use crate::statements::source::{ScriptLine, ScriptSource};
+use crate::terminal::interrupt::Interrupts;
 use rqlite_base::escape::{self, Screen};
 
 /// Size of the output buffer in bytes.

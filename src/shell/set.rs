@@ -3,10 +3,10 @@
 use std::fs::File;
 use std::path::Path;
 
-use super::error::Error;
-use super::names;
-use super::session::{Session, Target};
-use super::settings::{LEVELS, MODES, Settings, name_of};
+use crate::error::Error;
+use crate::names;
+use crate::session::{Session, Target};
+use crate::settings::{LEVELS, MODES, Settings, name_of};
 
 pub(crate) fn blob_array(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     switch(session, argument, |settings| &mut settings.blob_array)

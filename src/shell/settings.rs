@@ -1,6 +1,6 @@
 //! The settings that can be changed at the prompt: output mode, consistency, timer and so on.
 
-use super::recovery_point::RecoveryPoint;
+use crate::past::recovery_point::RecoveryPoint;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {

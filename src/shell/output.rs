@@ -1,0 +1,7 @@
+//! How results and messages are shown.
+
+pub(crate) mod cell;
+pub(crate) mod explain;
+pub(crate) mod measure;
+pub(crate) mod render;
+pub(crate) mod tree;
