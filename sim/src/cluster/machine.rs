@@ -71,6 +71,7 @@ struct ProcessState {
     hosts: String,
     /// Whether the disk is to be replaced by an empty one before the next process begins.
     is_to_be_wiped: bool,
+    is_to_be_wiped_if_removed: bool,
     /// Number of snapshots that the node began to receive since it last installed one.
     snapshots_begun: u64,
     /// The highest index that the node has ever applied.
@@ -275,6 +276,8 @@ impl Machine {
     /// Whether the next process will find anything of the cluster on this machine. That may be no more than the name of
     /// the incarnation, for example while the node waits for the database of a takeover. The node must not be running.
     pub fn has_data(&self) -> bool {
+        // The answer has to hold for the next process.
+        self.state().is_to_be_wiped_if_removed = false;
         if self.state().is_to_be_wiped {
             return false;
         }
@@ -379,6 +382,12 @@ impl Machine {
         self.ask_to_stop();
     }
 
+    /// Like [`Self::wipe`], unless the node is a member when its next process begins. A request to join that was on its
+    /// way during a removal adds the node again, and wiping a voter can cost the quorum.
+    pub fn wipe_if_removed(&self) {
+        self.state().is_to_be_wiped_if_removed = true;
+    }
+
     /// Gives the next process an empty data directory, and lets it join the cluster at `addresses`.
     pub fn replace(&self, addresses: String) {
         let mut state = self.state();
@@ -419,7 +428,11 @@ impl Machine {
     pub fn begin(&self) {
         self.shared.history().reached.note(Event::Restart);
         self.gate.open();
+        let is_removed = self.shared.history().members.check_left(&self.name).is_ok();
         let mut state = self.state();
+        state.is_to_be_wiped |= std::mem::take(&mut state.is_to_be_wiped_if_removed)
+            && is_removed
+            && (state.stop.is_some() || state.has_ended);
         if std::mem::take(&mut state.is_to_be_wiped) {
             self.disk.wipe();
             self.disk.undisturbed(|| self.prepare_disk());

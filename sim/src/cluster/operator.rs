@@ -96,7 +96,7 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
                 let removed = client.remove(&leader, chosen.name(), CALL_TIMEOUT).await;
                 // The removed node is restarted and joins again, either with its data or with an empty disk.
                 if removed.is_ok() && random.chance(1, 3) {
-                    chosen.wipe();
+                    chosen.wipe_if_removed();
                 }
                 chosen.ask_to_stop();
                 shared.trace.line(format_args!("operator removes {}", chosen.name()));
