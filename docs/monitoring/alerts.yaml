@@ -171,6 +171,14 @@ groups:
         annotations:
           summary: "Objects of the log archive of cluster {{ or $labels.cluster $labels.job }} were removed or damaged"
           runbook: docs/guide/troubleshooting.md#the-log-archive-has-a-gap
+      - alert: RqliteFlagIgnored
+        expr: rqlite_problem{kind="flag_ignored"} == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has other data than its flags ask for"
+          runbook: docs/guide/troubleshooting.md#a-flag-is-ignored
       - alert: RqliteFileRejected
         expr: rqlite_problem{kind="file_rejected"} == 1
         for: 1m

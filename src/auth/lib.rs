@@ -128,7 +128,13 @@ impl Auth {
         self.authenticator.as_ref().map(|authenticator| authenticator.users.rejection())
     }
 
-    /// Whether there is an `-auth` file.
+    /// Returns the names of the permissions that the `-auth` file grants without a password.
+pub fn public_permissions(&self) -> Vec<String> {
+    let all = self.authenticator.iter().flat_map(|authenticator| authenticator.users.get().public_permissions());
+    all.filter_map(|permission| serde_json::json!(permission).as_str().map(String::from)).collect()
+}
+
+/// Whether there is an `-auth` file.
     pub fn is_on(&self) -> bool {
         self.authenticator.is_some()
     }

@@ -11,6 +11,7 @@
 
 pub mod auto_restore;
 pub(crate) mod full_backup;
+mod idle;
 pub(crate) mod newest;
 pub(crate) mod restore_error;
 pub(crate) mod target;
@@ -382,7 +383,14 @@ async fn from_point(
     location: &Location,
     point: &RecoveryPoint,
 ) -> Result<Recovered, RestoreError> {
-    recovery.restore(location, point).await.map(|restored| from_archive(recovery.world, restored))
+    let restored = match recovery.restore(location, point).await {
+        Err(RestoreError::NotFound(why)) => match idle::end_before(&**recovery.bucket, location, point).await? {
+            Some(end) => recovery.restore(location, &end).await?,
+            None => return Err(RestoreError::NotFound(format!("{why}\n-at latest restores the newest state"))),
+        },
+        restored => restored?,
+    };
+    Ok(from_archive(recovery.world, restored))
 }
 
 /// Recovers the end of a timeline.

@@ -9,6 +9,7 @@ pub mod point_name;
 pub mod progress;
 pub mod reload;
 pub mod secret;
+pub mod spelling;
 pub mod sql;
 pub mod trust;
 pub mod typed_time;

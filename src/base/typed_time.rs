@@ -32,7 +32,8 @@ pub fn parse<Z: TimeZone>(text: &str, now: &DateTime<Z>) -> Option<DateTime<Z>> 
 /// Reads a date with a time.
 pub fn parse_absolute<Z: TimeZone>(text: &str, zone: &Z) -> Option<DateTime<Z>> {
     let text = text.trim().to_ascii_lowercase();
-    let (date, rest) = NaiveDate::parse_and_remainder(&text, "%Y-%m-%d").ok()?;
+    let (date, rest) =
+        ["%Y-%m-%d", "%Y/%m/%d"].iter().find_map(|format| NaiveDate::parse_and_remainder(&text, format).ok())?;
     let (time, offset) = time_of_day(rest.strip_prefix(['t', ' '])?.trim_start())?;
     at(date, time, offset, zone)
 }

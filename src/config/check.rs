@@ -50,9 +50,10 @@ const TASKS: [&str; 8] = [
 pub(crate) fn mode(args: &Arguments) -> Result<(), Error> {
     let is_set = |name: &&str| FLAGS.iter().any(|flag| flag.name == *name && args.value(name) != flag.default.value());
     // An empty `-at` counts as given, because it most likely comes from a shell variable that wasn't set.
-    let advice =
-        if args.has("auto-restore") { "; for -auto-restore, set \"at\" in its configuration file" } else { "" };
-    refuse(args.0.given("at").is_some() && !args.has("restore-from"), format!("-at needs -restore-from{advice}"))?;
+    let has_time = args.0.given("at").is_some();
+    let restores_node = args.has("auto-restore") && !TASKS.iter().any(is_set);
+    refuse(has_time && !args.has("restore-from") && !restores_node, "-at needs -restore-from or -auto-restore")?;
+    refuse(has_time && restores_node && !args.has("at"), "-at is empty")?;
     refuse(args.0.given("query").is_some() && !args.has("restore-from"), "-query needs -restore-from and -at")?;
     refuse(args.duration("recent-past") < Duration::ZERO, "-recent-past must not be negative")?;
     refuse(args.flag("prove") && !args.has("history"), "-prove needs -history")?;
@@ -68,6 +69,15 @@ pub(crate) fn mode(args: &Arguments) -> Result<(), Error> {
         return Err(Error::Fatal(format!("{flag} comes after {first}, which ends the flags")));
     }
     Ok(())
+}
+
+pub(crate) fn backup(args: &Arguments) -> Result<(), Error> {
+    // An empty value most likely comes from a variable that isn't set, and must not switch the backups off.
+    refuse(args.0.given("backup").is_some() && !args.has("backup"), "-backup is empty")?;
+    refuse(
+        args.has("backup") && (args.has("auto-backup") || args.has("auto-restore")),
+        "-backup stands for both -auto-backup and -auto-restore; give either that flag or those two",
+    )
 }
 
 /// Checks the timeouts after which dead nodes are removed. An explicit zero is an error, although zero is the default.

@@ -98,10 +98,14 @@ pub struct Config {
     pub extensions: Vec<PathBuf>,
     /// Where change data capture delivers the changed rows: `stdout`, a URL, or the path of a configuration file.
     pub cdc: Option<Secret>,
-    /// Configuration file of automatic backups.
+    /// Configuration file of automatic backups, or the URL or the directory of their store.
     pub auto_backup: Option<PathBuf>,
-    /// Configuration file that names the backup from which a new cluster starts.
+    /// The same for the backup from which a new cluster starts.
     pub auto_restore: Option<PathBuf>,
+    /// Which state of `auto_restore` the cluster starts with.
+    pub restore_at: Option<String>,
+    /// Whether both come from `-backup`, so that a new cluster starts empty if the store is.
+    pub has_backup_flag: bool,
     pub profiles: Profiles,
 }
 
@@ -208,16 +212,15 @@ pub enum Outcome {
 /// Source: `docs/reference/server.md`; rqlite `cmd/rqlited/flags.go` `Config.Validate`; v10, df4edc42.
 pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
     if arguments.is_empty() {
-        return exit(1, "failed to parse command-line flags: missing required argument: DataPath\n");
+        let error = "failed to parse command-line flags: missing required argument: DataPath";
+        return exit(1, format!("{error}\n{}", help::SHORT_USAGE));
     }
 
     let defined: Vec<_> = FLAGS.iter().map(|flag| (flag.name, flag.default)).collect();
     let args = match go_flag::parse(&defined, arguments) {
         Ok(parsed) => Arguments(parsed),
         Err(go_flag::Error::Help) => return exit(0, help::usage()),
-        // The list of flags is longer than a screen and scrolls the error out of view, so the error is repeated below
-        // the list.
-        Err(error) => return exit(2, format!("{error}\n{}\n{}\n", help::usage(), help::explain(&error))),
+        Err(error) => return exit(2, help::explain(&error)),
     };
     if args.flag("version") {
         return exit(0, version::line() + "\n");
@@ -228,17 +231,17 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
     }
 
     if args.has("auto-backup-test") {
-        return Outcome::TestBackup(absolute(cwd, args.text("auto-backup-test")));
+        return Outcome::TestBackup(store(cwd, args.text("auto-backup-test")));
     }
 
     if args.has("history") {
-        let config = absolute(cwd, args.text("history"));
+        let config = store(cwd, args.text("history"));
         let prove = args.flag("prove");
         return Outcome::ShowHistory { config, prove, extensions: extensions(&args, cwd) };
     }
 
     if args.has("prune") {
-        return Outcome::Prune { config: absolute(cwd, args.text("prune")), is_dry_run: args.flag("dry-run") };
+        return Outcome::Prune { config: store(cwd, args.text("prune")), is_dry_run: args.flag("dry-run") };
     }
 
     if args.has("restore-from") {
@@ -254,7 +257,7 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
         if !args.has("at") {
             return exit(1, "fatal: -restore-from needs -at; -history lists the recovery points\n");
         }
-        let config = absolute(cwd, args.text("restore-from"));
+        let config = store(cwd, args.text("restore-from"));
         let at = args.text("at").into();
         let extensions = extensions(&args, cwd);
         return match file {
@@ -272,7 +275,7 @@ pub fn parse(arguments: &[String], cwd: &Path) -> Outcome {
             );
         }
         let reports = files.iter().map(|file| absolute(cwd, file)).collect();
-        let config = absolute(cwd, args.text("drill"));
+        let config = store(cwd, args.text("drill"));
         let extensions = extensions(&args, cwd);
         return Outcome::Drill { config, reports, extensions };
     }
@@ -328,6 +331,12 @@ fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
     check::discovery(args)?;
     let raft = check::raft_timing(args)?;
     let skipped_entries = check::skipped_entries(args)?;
+
+    let backup = args.has("backup").then(|| store(cwd, args.text("backup")));
+    check::backup(args)?;
+    if data_dir.contains("://") {
+        return Err(Error::Fatal("the last argument is the data directory; a URL goes after -backup".into()));
+    }
 
     let cluster = cluster::form::Options {
         join: non_empty(args.text("join")).map_or_else(Vec::new, |join| join.split(',').map(str::to_string).collect()),
@@ -414,8 +423,11 @@ fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
         extensions: extensions(args, cwd),
         recent_past: args.duration("recent-past").to_std(),
         cdc: args.optional("cdc-config"),
-        auto_backup: args.optional("auto-backup"),
-        auto_restore: args.optional("auto-restore"),
+        auto_backup: backup.clone().or(args.optional("auto-backup")),
+        // Only a leader restores, and a read replica never leads.
+        auto_restore: backup.filter(|_| !args.flag("raft-non-voter")).or(args.optional("auto-restore")),
+        restore_at: args.optional("at"),
+        has_backup_flag: args.has("backup"),
         profiles: Profiles {
             cpu: args.optional("cpu-profile"),
             memory: args.optional("mem-profile"),
@@ -450,6 +462,11 @@ fn discovery(args: &Arguments, addresses: &check::Addresses, cwd: &Path) -> Opti
     let file = Secret::new(absolute(cwd, config));
     let port = go::split_host_port(&addresses.raft_addr).and_then(|(_, port)| port.parse().ok()).unwrap_or(0);
     Some(discovery::Options { mode, config: config.into(), file, key: args.text("disco-key").to_string(), port })
+}
+
+/// Returns the value of a flag that names a store: a URL as it is, or an absolute path.
+fn store(cwd: &Path, given: &str) -> PathBuf {
+    if given.contains("://") { given.into() } else { absolute(cwd, given) }
 }
 
 /// Returns the absolute path, without `.` and `..`. As in Go's `filepath.Abs`, the processing is purely lexical:

@@ -69,6 +69,8 @@ fn a_bare_directory_gets_the_defaults() {
         cdc: None,
         auto_backup: None,
         auto_restore: None,
+        restore_at: None,
+        has_backup_flag: false,
         profiles: Profiles::default(),
     };
     assert_eq!(config("node.1"), want);
@@ -131,14 +133,13 @@ fn the_directory_is_made_absolute() {
 }
 
 #[test]
-fn syntax_errors_print_the_usage_and_exit_with_2() {
-    let Outcome::Exit { code: 2, stderr, .. } = outcome("-nosuch DIR") else { panic!("not refused") };
-    assert!(stderr.starts_with("flag provided but not defined: -nosuch\nrqlite is"), "{stderr}");
-    assert!(stderr.contains("\nUsage: rqlited [flags] <data directory>\n  -at string\n"), "{stderr}");
-
+fn syntax_errors_are_explained_briefly_and_exit_with_2() {
     let Outcome::Exit { code: 2, stderr, .. } = outcome("-http-adr a:1 DIR") else { panic!("not refused") };
-    let want = "\n\nflag provided but not defined: -http-adr; did you mean -http-addr?\n";
-    assert!(stderr.ends_with(want), "{stderr}");
+    assert!(
+        stderr.starts_with("flag provided but not defined: -http-adr\ndid you mean -http-addr?\nUsage: "),
+        "{stderr}"
+    );
+    assert_eq!(stderr.lines().count(), 3);
 }
 
 #[test]
@@ -156,7 +157,7 @@ fn help_and_version_exit_with_0() {
 
 #[test]
 fn what_is_refused() {
-    check("", "failed to parse command-line flags: missing required argument: DataPath");
+    check("-backup= d", "fatal: -backup is empty");
     check("-fk", "fatal: data directory path is required");
     check("-raft-reap-node-timeout 0s", "fatal: -raft-reap-node-timeout must be greater than 0");
     check("-raft-reap-read-only-node-timeout=-1s d", "fatal: -raft-reap-read-only-node-timeout must be greater than 0");
@@ -255,10 +256,10 @@ fn a_recovery_point_is_restored_to_a_file() {
 
 #[test]
 fn a_flag_that_would_have_no_effect_is_refused() {
-    let error = "fatal: -at needs -restore-from; for -auto-restore, set \"at\" in its configuration file";
-    check("-auto-restore c -at a/8 d", error);
-    check("-auto-restore c -at= d", error);
-    check("-drill c -at a/8", "fatal: -at needs -restore-from");
+    let error = "fatal: -at needs -restore-from or -auto-restore";
+    check("-backup c -at a/8 d", error);
+    check("-drill c -at a/8", error);
+    check("-auto-restore c -at= d", "fatal: -at is empty");
     check("-prove d", "fatal: -prove needs -history");
     check("-dry-run d", "fatal: -dry-run needs -prune");
     check("-prune c d -dry-run", "fatal: -dry-run comes after d, which ends the flags");

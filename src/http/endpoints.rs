@@ -2,6 +2,7 @@
 //! and `src/http/routes.rs` lists all of them.
 
 pub(crate) mod backups;
+mod catch_up;
 pub(crate) mod cluster;
 pub(crate) mod data;
 pub(crate) mod monitoring;

@@ -19,6 +19,7 @@ mod response;
 pub mod restoring;
 pub mod runs;
 pub mod state_machine;
+pub mod usage;
 
 pub mod contact;
 pub mod convert;

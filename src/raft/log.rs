@@ -15,6 +15,7 @@
 mod error;
 mod memory;
 mod newest;
+pub mod offline;
 mod purged;
 mod reader;
 pub mod record;

@@ -2,6 +2,8 @@
 //!
 //! A directory that fails these checks is left as it was.
 
+pub mod unused;
+
 use std::any::Any;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -12,6 +14,7 @@ use crate::db::database::{Paths, generation_of};
 use crate::db::state;
 use crate::db::temporary::is_temporary;
 use crate::raft::log;
+use crate::raft::usage::Usage;
 use crate::takeover::{self, files};
 use crate::world::disk::{read_small, remove_all, replace_small, shortage};
 use crate::world::{Disk, Open, World};
@@ -65,7 +68,8 @@ pub enum Error {
         path.display()
     )]
     Foreign { path: PathBuf, name: String },
-    #[error("data directory {}: this is a file, or a link that leads nowhere", .0.display())]
+    #[error("data directory {path}: this is a file, or a link that leads nowhere. To serve a SQLite file, start a node with \
+         `rqlited DIRECTORY`, and load the file with `rqlite '.restore {path}'`", path = .0.display())]
     NoDirectory(PathBuf),
     #[error(
         "data directory {}: {part} is missing; restore the whole directory, or empty it and let the node join its cluster \
@@ -119,6 +123,10 @@ struct NodeFile {
     began_with_instance: bool,
     /// Location of the backup (`-auto-restore`) that this node was to start from; empty if there is none.
     begins_with: String,
+    /// The value of `-at` that went with it.
+    begins_at: String,
+    /// Set while the files of an [`unused`] node are being removed.
+    is_discarded: bool,
     /// When the directory `db` was created, if the file system records that. A copy of the data directory has a later
     /// time, which is how copies are recognised.
     created: Option<u64>,
@@ -134,10 +142,7 @@ impl DataDir {
             io::ErrorKind::AlreadyExists | io::ErrorKind::NotADirectory => Error::NoDirectory(path.to_path_buf()),
             _ => Error::Io { path: path.to_path_buf(), error },
         })?;
-        let lock = disk.lock(&path.join("LOCK")).map_err(|error| match error.kind() {
-            io::ErrorKind::WouldBlock => Error::InUse(path.to_path_buf()),
-            _ => Error::Io { path: path.to_path_buf(), error },
-        })?;
+        let lock = lock(disk, path)?;
 
         // Check again: another process may have changed the directory before we had the lock.
         let found = check(disk, path, node_id)?;
@@ -161,7 +166,7 @@ impl DataDir {
         let created = disk.created(&path.join("db"));
         if node.instance.is_empty() || node.created != created {
             if node.instance.is_empty() {
-                node.instance = format!("{:016x}{:016x}", world.entropy.next_u64(), world.entropy.next_u64());
+                node.instance = draw_instance(world);
             }
             node.created = created;
             node.write(disk, path)?;
@@ -174,7 +179,12 @@ impl DataDir {
             Ok(Some(found)) => tracing::error!("{found}"),
             Err(error) => tracing::warn!("{error}; until the next start, nothing keeps rqlite from starting here"),
         }
-        Ok(Self { _lock: lock, path: path.to_path_buf(), node, is_preexisting })
+        Ok(Self {
+            _lock: lock,
+            path: path.to_path_buf(),
+            is_preexisting: node.is_complete || was_in_use(disk, path).map_err(io(path))?,
+            node,
+        })
     }
 
     /// Returns the id of the node that the directory at `path` belongs to; `None` if no node has used it yet. Also
@@ -196,20 +206,27 @@ impl DataDir {
         self.node.began_with_instance
     }
 
-    /// Records that the node starts from the backup at `place`, if this is its first start, or if an earlier start was
-    /// also configured to start from a backup. Returns whether the node starts from the backup.
-    pub fn begin_with(&mut self, world: &World, place: &str) -> Result<bool, Error> {
-        let begins = !self.node.is_complete || !self.node.begins_with.is_empty();
-        if begins && self.node.begins_with != place {
+    /// Records that the node starts from the state `at` of the backup at `place`, unless it may have data. Returns whether
+    /// the node has to wait for a backup if its database turns out to be unwritten.
+    pub fn begin_with(&mut self, world: &World, place: &str, at: &str) -> Result<bool, Error> {
+        let is_recorded = self.node.begins_with == place && self.node.begins_at == at;
+        let is_unwritten = || Usage::of(&*world.disk, &self.path, &self.node.node_id) != Usage::Written;
+        if !is_recorded && (!self.is_preexisting || is_unwritten()) {
             self.node.begins_with = place.into();
+            self.node.begins_at = at.into();
             self.node.write(&*world.disk, &self.path)?;
         }
-        Ok(begins)
+        Ok(!self.node.begins_with.is_empty())
     }
 
     /// Returns where the backup is that this node was to start from; empty if there is none.
     pub fn begins_with(&self) -> &str {
         &self.node.begins_with
+    }
+
+    /// Returns the value of `-at` that belongs to [`Self::begins_with`].
+    pub fn begins_at(&self) -> &str {
+        &self.node.begins_at
     }
 
     /// Records that the log and the database exist. From then on, the directory is refused if one of them is missing.
@@ -240,7 +257,18 @@ impl NodeFile {
         let began_with_instance = node["began_with_instance"] == true;
         let begins_with = node["begins_with"].as_str().unwrap_or_default().into();
         let created = node["created"].as_u64();
-        Ok(Some(Self { node_id: node_id.into(), is_complete, instance, began_with_instance, begins_with, created }))
+        let begins_at = node["begins_at"].as_str().unwrap_or_default().into();
+        let is_discarded = node["discarded"] == true;
+        Ok(Some(Self {
+            node_id: node_id.into(),
+            is_complete,
+            instance,
+            began_with_instance,
+            begins_with,
+            begins_at,
+            is_discarded,
+            created,
+        }))
     }
 
     /// Whether the directory at `path`, which contains this file, is a copy of the one that the node used.
@@ -250,7 +278,8 @@ impl NodeFile {
     }
 
     fn write(&self, disk: &dyn Disk, path: &Path) -> Result<(), Error> {
-        let Self { node_id, is_complete, instance, began_with_instance, begins_with, created } = self;
+        let Self { node_id, is_complete, instance, began_with_instance, begins_with, begins_at, is_discarded, created } =
+            self;
         let mut node = json!({"format": FORMAT, "node_id": node_id, "instance": instance, "complete": is_complete});
         if *began_with_instance {
             node["began_with_instance"] = json!(true);
@@ -258,11 +287,28 @@ impl NodeFile {
         if !begins_with.is_empty() {
             node["begins_with"] = json!(begins_with);
         }
+        if !begins_at.is_empty() {
+            node["begins_at"] = json!(begins_at);
+        }
+        if *is_discarded {
+            node["discarded"] = json!(true);
+        }
         if let Some(created) = created {
             node["created"] = json!(created);
         }
         replace_small(disk, &path.join("node.json"), node.to_string().as_bytes()).map_err(io(path))
     }
+}
+
+fn lock(disk: &dyn Disk, path: &Path) -> Result<Box<dyn Any + Send + Sync>, Error> {
+    disk.lock(&path.join("LOCK")).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => Error::InUse(path.to_path_buf()),
+        _ => Error::Io { path: path.to_path_buf(), error },
+    })
+}
+
+fn draw_instance(world: &World) -> String {
+    format!("{:016x}{:016x}", world.entropy.next_u64(), world.entropy.next_u64())
 }
 
 /// Returns a function that turns an I/O error at `path` into an [`Error`].
@@ -276,6 +322,9 @@ fn io(path: &Path) -> impl Fn(io::Error) -> Error {
 fn check(disk: &dyn Disk, path: &Path, node_id: &str) -> Result<Option<NodeFile>, Error> {
     if !disk.exists(path).map_err(io(path))? {
         return Ok(None);
+    }
+    if !disk.stat(path).map_err(io(path))?.is_dir {
+        return Err(Error::NoDirectory(path.into()));
     }
     let missing = |part: String| Error::Missing { path: path.to_path_buf(), part };
     let Some(node) = NodeFile::read(disk, path)? else {

@@ -4,7 +4,9 @@ pub mod drill;
 
 mod backups;
 mod directory;
+mod ignored_flags;
 mod inputs;
+mod summary;
 
 use std::fmt::Display;
 use std::io;
@@ -29,7 +31,7 @@ use crate::cdc::{Cdc, Delivery};
 use crate::cluster;
 use crate::cluster::service::{BATCH_PERMITS, ClusterService};
 use crate::config::Config;
-use crate::data_dir::{self, DataDir};
+use crate::data_dir;
 use crate::db::database::Paths;
 use crate::db::readers::PoolLimits;
 use crate::descriptors::Shares;
@@ -151,20 +153,15 @@ pub fn run(
 /// `describe_failure` writes the message.
 async fn run_with(
     world: World,
-    config: Config,
+    mut config: Config,
     auto: Option<Auto>,
     describe_failure: fn(&auto_restore::Error) -> String,
     stop: watch::Receiver<bool>,
     announce: Box<dyn FnOnce(&str) + Send>,
 ) -> Result<(), Error> {
-    let config = match DataDir::owner(&*world.disk, &config.data_dir) {
-        // Without `-node-id`, the id defaults to the Raft address. That address can change, for example with the name
-        // of a new container, so keep the id that the data directory already has.
-        Some(node_id) if config.node_id == config.raft_adv => Config { node_id, ..config },
-        _ => config,
-    };
+    let node_id = directory::node_id(&world, &config);
     let Inputs { backups, cdc, metrics, reporter, https, nodes, node_rejection, auth, discovery, extensions, warnings } =
-        Inputs::read(&world, &config, auto.as_ref())?;
+        Inputs::read(&world, &Config { node_id: node_id.clone(), ..config.clone() }, auto.as_ref())?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     if let Some(reporter) = &reporter {
         spawn(reporter.clone().watch());
@@ -177,10 +174,10 @@ async fn run_with(
     ];
     let health = Health::new(rejections.into_iter().flatten().collect());
     let locked = tokio::select! {
-        biased;
-        locked = directory::lock(&world, &config, &extensions) => locked?,
-        () = stop_requested(stop.clone()) => return Ok(cluster::leave::without_store(&config.node_id, config.leave)?),
-    };
+            biased;
+            locked = directory::lock(&world, &mut config, &extensions) => locked?,
+    () = stop_requested(stop.clone()) => return Ok(cluster::leave::without_store(&node_id, config.leave)?),
+        };
     if !config.extensions.is_empty() {
         let directory = config.data_dir.join("extensions");
         let temporary = Paths::new(&config.data_dir).temporary();
@@ -233,6 +230,7 @@ async fn run_with(
     // The health check ends when a stop is requested, so that a stopping node doesn't log that it isn't ready.
     spawn(select(Box::pin(stop_requested(stop.clone())), health::watch(api.clone())));
 
+    let summary = summary::lines(&config, &api.auth, auto.as_ref().and_then(|auto| auto.backup.as_ref()));
     let mut directory = None;
     let opened = async {
         wait_for_space(&world, &config, &api).await;
@@ -260,6 +258,7 @@ async fn run_with(
     let closing = watch::Sender::new(false);
     spawn(peer::server::serve(peers, server(&world, &store, client, &config, &api, closing.clone()), shares.peers));
     spawn(cluster::find_leader::watch(store.clone(), client.clone(), config.cluster.join.clone()));
+    spawn(ignored_flags::watch_join(api.clone(), store.clone()));
     let others = directory.as_ref().and_then(|own| own.others(&config.node_id));
     let mut forming = Box::pin(async {
         if let Some((others, has_left)) = others {
@@ -305,6 +304,7 @@ async fn run_with(
         return Err(Error::Clustering(error.to_string()));
     }
     announce(&config.http_adv);
+    summary.iter().for_each(|line| tracing::info!("{line}"));
     let without_backup = async {
         if let Some(restore) = restore
             && let Err(error) = restore.run().await
@@ -488,7 +488,7 @@ async fn open(
     world: &World,
     nodes: &World,
     config: &Config,
-    api: &Api,
+    api: &Arc<Api>,
     own: &mut directory::Own,
     (auto, backups, cdc): (Option<Auto>, Option<Reloaded<backups::Settings>>, Option<Cdc>),
     reads_max: usize,
@@ -503,7 +503,11 @@ async fn open(
     tracing::info!("{start} {}", config.data_dir.display());
     let restore = auto.as_ref().and_then(|auto| auto.restore.clone());
     let awaits_backup = match &restore {
-        Some(restore) if takeover.is_none() => data_dir.begin_with(world, &restore.location.to_string())?,
+        Some(restore) if takeover.is_none() => data_dir.begin_with(
+            world,
+            &restore.location.to_string(),
+            config.restore_at.as_deref().unwrap_or_default(),
+        )?,
         _ => false,
     };
     let memory = memory(world, config);
@@ -564,10 +568,13 @@ async fn open(
     own.complete(world, &config.data_dir)?;
     // A node that has restored its backup doesn't need it again.
     let awaits_backup = awaits_backup && !store.consistency().was_written();
-    if restore.is_some() && !awaits_backup {
+    if restore.is_some() && !awaits_backup && !config.has_backup_flag {
         let directory = config.data_dir.display();
         tracing::info!("auto-restore requested, but data already exists in {directory}, skipping");
         api.metrics.store.num_auto_restores_skipped.increment();
+    }
+    if let Some(request) = auto.as_ref().and_then(|auto| ignored_flags::RestoreRequest::of(config, auto, own)) {
+        spawn(request.watch(api.clone(), store.clone()));
     }
     spawn(leader::watch(store.clone()));
     spawn(sqlite_upgrade::watch(store.clone()));
@@ -620,6 +627,7 @@ async fn open(
             client,
             recovered,
             inheritance,
+            is_replacement: config.has_backup_flag,
             node_id: config.node_id.clone(),
         }
     });

@@ -373,3 +373,15 @@ tests:
       - expr: *ever
         eval_time: 30m
         exp_samples: []
+
+  - name: a node ignores a flag
+    interval: 1m
+    input_series:
+      - {series: 'up{job="rqlite", cluster="a", instance="a1"}', values: 1x20}
+      - {series: 'rqlite_ready{job="rqlite", cluster="a", instance="a1"}', values: 1x20}
+      - {series: 'rqlite_problem{job="rqlite", cluster="a", instance="a1", kind="flag_ignored"}', values: 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="RqliteFlagIgnored", cluster="a", instance="a1", severity="warning"}', value: 1}

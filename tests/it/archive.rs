@@ -488,7 +488,7 @@ fn what_is_not_in_the_log_archive_is_refused() {
     let _node = begin(&directory);
     let file = directory.path().join("new.db").display().to_string();
     for (at, want) in [
-        ("2020-01-01", "2020-01-01 is neither a time such as 2026-12-21T14:03:00Z, nor TIMELINE/INDEX\n"),
+        ("2020-01-01", "2020-01-01 is neither a time such as 2026-12-21T14:03:00Z, 14:03, "),
         ("2020-01-01T00:00:00Z", "the log archive doesn't have this recovery point. It has:\nline "),
         ("2100-01-01T00:00:00Z", "the log archive doesn't have this recovery point. It has:\nline "),
         ("x/7", "the log archive doesn't have this recovery point. It has:\nline "),

@@ -14,11 +14,14 @@ fn what_is_printed_and_the_exit_code() {
     check(server, "-version", 0, "rqlited 10 ");
     check(server, "-help", 0, "rqlite is a lightweight");
     check(server, "", 1, "failed to parse command-line flags: missing required argument: DataPath\n");
-    check(server, "-nosuch", 2, "flag provided but not defined: -nosuch\nrqlite is a lightweight");
+    check(server, "-nosuch", 2, "flag provided but not defined: -nosuch\nUsage: rqlited");
     check(server, "-fk", 1, "fatal: data directory path is required\n");
     check(server, "a b", 1, "arguments after data directory (a) are not accepted ([b])\n");
     let error = "fatal: failed to create the profile /nowhere/x: No such file or directory (os error 2)\n";
     check(server, "-cpu-profile /nowhere/x d", 1, error);
+
+    check(shell, "-H localhost:4011", 1, "error: name the node like this: rqlite -H localhost -p 4011\n");
+    check(shell, "-H https://[::1]/", 1, "error: name the node like this: rqlite -H ::1 -p 4001 -s https\n");
 
     let version = Command::new(shell).arg("-v").output().unwrap();
     assert_eq!(

@@ -108,6 +108,8 @@ impl Network {
         command.args(["unshare", "--net", "--uts", "--mount", &format!("{SCRIPTS}/run.sh")]);
         command.args([&self.process.id().to_string(), &Self::address(container.host), &container.name]);
         command.arg(&root).arg(programs::rqlited().parent().unwrap());
+        // The container lacks the file that this machine's variable may name.
+        command.env_remove("AWS_CA_BUNDLE");
         command.args(&container.command).envs(container.environment.iter().cloned());
         let log = File::options().create(true).append(true).open(root.join("log")).unwrap();
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);

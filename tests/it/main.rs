@@ -82,6 +82,7 @@ mod emulated_stores;
 mod encryption;
 mod extensions;
 mod failed_writes;
+mod first_day;
 mod flags;
 mod forwarding;
 mod frameworks;

@@ -58,6 +58,14 @@ fn a_database_is_recovered_from_minio() {
     store.reads_encrypted_pages();
 }
 
+#[test]
+#[ignore = "starts MinIO: `cargo xtask ci stores` runs it"]
+fn one_url_protects_a_cluster_in_minio() {
+    let store = Store::minio();
+    let url = format!("s3://backups/shop?endpoint=http://{}", store.address);
+    crate::first_day::survive_with(&url, &[("AWS_ACCESS_KEY_ID", KEYS[0]), ("AWS_SECRET_ACCESS_KEY", KEYS[1])]);
+}
+
 /// Follows the section on a second destination in `docs/guide/disaster-recovery.md`. The copy is a directory, so it
 /// lacks the objects' S3 metadata.
 #[test]

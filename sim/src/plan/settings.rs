@@ -93,6 +93,7 @@ mod tests {
              -node-no-verify -node-verify-common-name tls",
             "they decide who may connect, and nothing after that",
         ),
+        ("-backup", "it stands for -auto-backup and -auto-restore with if_exists"),
         ("-takeover-from", "it gives up a guarantee that every run checks"),
         ("-disco-config -disco-key", "there is no simulated Consul or etcd"),
         ("-bootstrap-expect-timeout", "a node that reaches it only ends"),

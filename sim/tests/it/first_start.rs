@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::Method;
-use rqlite::data_dir::DataDir;
+use rqlite::config::{self, Outcome};
+use rqlite::data_dir::{DataDir, unused};
 use rqlite::db::database::{Database, Paths};
 use rqlite::raft::log::Log;
 use rqlite::world::{World, os};
@@ -17,10 +18,12 @@ use crate::node_state::{DATA, Host};
 use crate::script::{self};
 
 /// Does what a first start does before Raft runs, in the same order.
-fn start(host: &Host) -> Result<(), String> {
+fn start(host: &Host, id: &str) -> Result<(), String> {
     let world = World { disk: Arc::new(host.disk.clone()), ..os::world() };
     let data = Path::new(DATA);
-    let mut directory = DataDir::open(&world, data, "1").map_err(|error| error.to_string())?;
+    let Outcome::Run(config) = config::parse(&["-node-id", id, DATA].map(String::from), data) else { unreachable!() };
+    unused::renew(&world, &config).map_err(|error| error.to_string())?;
+    let mut directory = DataDir::open(&world, data, id).map_err(|error| error.to_string())?;
     Log::open(&world, &data.join("raft"), Default::default(), |_| {}).map_err(|error| error.to_string())?;
     Database::open(&world, &Paths::new(data)).map_err(|error| error.to_string())?;
     directory.complete(&world).map_err(|error| error.to_string())
@@ -28,22 +31,32 @@ fn start(host: &Host) -> Result<(), String> {
 
 #[test]
 fn every_interruption_of_a_first_start_starts_again() {
+    interrupt_everywhere(|_| ());
+}
+
+#[test]
+fn every_interruption_of_a_change_of_id_starts_again() {
+    interrupt_everywhere(|host| start(host, "2").unwrap());
+}
+
+fn interrupt_everywhere(prepare: fn(&Host)) {
     for error in [Error::PowerCut, Error::Io, Error::NoSpace] {
         // `None`: the process ends, but the power stays on.
         for power in [Some(PowerFailure::DropAll), Some(PowerFailure::Random), None] {
             for nth in 0.. {
                 let host = Host::new(nth);
+                prepare(&host);
                 host.disk.arm(Failure { counted: Counted::Changes, path: String::new(), after: nth, error });
-                let first = start(&host);
+                let first = start(&host, "1");
                 let is_over = host.disk.disarm() > 0;
                 match power {
                     Some(power) => host.disk.power_fail(power),
                     None => host.disk.kill(),
                 }
                 let case = format!("{error:?} at change {nth} ({first:?}), then {power:?}");
-                assert_eq!(start(&host), Ok(()), "{case}");
+                assert_eq!(start(&host, "1"), Ok(()), "{case}");
                 host.disk.power_fail(PowerFailure::DropAll);
-                assert_eq!(start(&host), Ok(()), "{case}, then the power failed");
+                assert_eq!(start(&host, "1"), Ok(()), "{case}, then the power failed");
                 if is_over {
                     assert!(nth > 20, "a first start has only {nth} changes");
                     break;

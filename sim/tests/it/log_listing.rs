@@ -43,3 +43,14 @@ fn a_write_is_listed_once_it_is_committed() {
         }
     });
 }
+
+#[test]
+fn with_sync_a_slow_follower_lists_the_last_write() {
+    script::pair(script::NON_VOTER, async |Pair { mut leader, mut follower, disk }| {
+        retry_get(&mut follower, "/readyz").await;
+        disk.set_slowness(Duration::from_millis(300));
+        execute(&mut leader, CREATE).await;
+        assert!(!list(&mut follower).await.contains("CREATE TABLE"));
+        assert!(follower.get("/db/log?sync", CALL_TIMEOUT).await.unwrap().text().contains("CREATE TABLE"));
+    });
+}

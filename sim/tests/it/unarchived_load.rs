@@ -9,11 +9,11 @@ use crate::script::{self, BACKUP, CALL_TIMEOUT, NAME, Scene, hand_over};
 
 /// Returns a database of more than 16 MiB that isn't in WAL mode.
 fn large_database() -> Vec<u8> {
-    let file = tempfile::NamedTempFile::new().unwrap();
+    let database = rusqlite::Connection::open_in_memory().unwrap();
     let sql = "CREATE TABLE t(a PRIMARY KEY); INSERT INTO t VALUES ('loaded');
                CREATE TABLE ballast AS SELECT zeroblob(17 << 20)";
-    rusqlite::Connection::open(file.path()).unwrap().execute_batch(sql).unwrap();
-    std::fs::read(file.path()).unwrap()
+    database.execute_batch(sql).unwrap();
+    sim::database::images::copy_of(&database).unwrap()
 }
 
 #[test]

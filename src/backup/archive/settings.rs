@@ -8,7 +8,7 @@ use super::retention::tiers::Tiers;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ArchiveSettings {
     /// How often the leader uploads what was written.
-    pub(crate) every: Duration,
+    pub every: Duration,
     /// Retention period of recovery points. `None`: nothing is ever removed.
     pub keep: Option<Duration>,
     /// Which base backups are kept although they are older than `keep`.

@@ -12,16 +12,17 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::round_error::RoundError;
-use crate::access::identity::{CLUSTER, TIME};
+use crate::access::identity::{self, CLUSTER, TIME};
 use crate::config;
 use crate::lineage::record::Place;
 use crate::lineage::recorder::{Change, Recorder, View};
 use crate::lineage::rule::Role;
 use rqlite_base::go;
-use rqlite_base::world::World;
+use rqlite_base::world::{UnixTime, World};
 use rqlite_objects::{Bucket, Condition, Error, Labels, ObjectInfo, put_versioned};
 use rqlite_store::Store;
 use rqlite_store::archive::has_begun;
+use rqlite_store::points::TimelineEntry;
 
 /// The heartbeat is rewritten as often as backups are made, within these limits.
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_secs(1);
@@ -39,6 +40,13 @@ const NONCE: &str = "rqlite-sign";
 pub(crate) const TIMELINE: &str = "rqlite-line";
 const RELEASED: &str = "rqlite-released";
 
+/// Label with the index of the last entry that had changed the database when the heartbeat was written.
+const CHANGED: &str = "rqlite-changed";
+
+/// Label with the Raft addresses of some voters, if the cluster has several members. Labels have to be short.
+const VOTERS: &str = "rqlite-voters";
+const VOTERS_MAX: usize = 3;
+
 /// Returns how often the heartbeat is rewritten if a backup is made in each `interval`.
 pub(crate) fn heartbeat_interval(interval: Duration) -> Duration {
     interval.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX)
@@ -51,6 +59,24 @@ pub(crate) fn heartbeat_interval(interval: Duration) -> Duration {
 /// backups, the frequent writes of the heartbeat could therefore overwrite a backup's labels.
 pub(crate) fn heartbeat_name(name: &str) -> String {
     format!("{name}.owner/sign")
+}
+
+/// Returns what a heartbeat with these `labels` says about the database: its last change, as of which time.
+pub(crate) fn last_change(labels: &Labels) -> Option<(TimelineEntry, UnixTime)> {
+    let entry = TimelineEntry { timeline: labels.get(TIMELINE)?.clone(), index: labels.get(CHANGED)?.parse().ok()? };
+    Some((entry, identity::time(labels)?))
+}
+
+/// Returns the address of a node that still runs in the cluster whose heartbeat is beside the backups of `name`.
+pub(crate) async fn find_survivor(bucket: &dyn Bucket, name: &str, store: &Store) -> Result<Option<String>, Error> {
+    let labels = head_if_allowed(bucket, &heartbeat_name(name)).await?.map(|found| found.labels).unwrap_or_default();
+    for address in labels.get(VOTERS).map_or("", String::as_str).split_terminator(',').take(VOTERS_MAX) {
+        let hello = store.members().client().probe(address).await;
+        if hello.is_some_and(|hello| labels.get(CLUSTER) == Some(&hello.cluster_id)) {
+            return Ok(Some(address.into()));
+        }
+    }
+    Ok(None)
 }
 
 /// Returns the metadata of a heartbeat or a backup.
@@ -272,9 +298,19 @@ impl Prefix {
         let timeline = self.store.log().applied_end().timeline;
         if has_begun(&timeline) {
             labels.insert(TIMELINE.into(), timeline);
+            // Only with a lease does this node know that no other leader has accepted a write.
+            if self.store.leadership().has_read_lease() && self.store.archive().follows_log() {
+                labels.insert(CHANGED.into(), self.store.archive().last_change().to_string());
+            }
+        }
+        let members = self.store.members().list();
+        if members.len() > 1 {
+            let voters = members.iter().filter(|member| member.is_voter).map(|member| &*member.node.raft_addr);
+            let voters: Vec<&str> = voters.filter(|address| address.is_ascii()).take(VOTERS_MAX).collect();
+            labels.insert(VOTERS.into(), voters.join(","));
         }
         if releases {
-            let wait = if self.store.members().list().len() > 1 { HAND_OVER_TIME } else { Duration::ZERO };
+            let wait = if members.len() > 1 { HAND_OVER_TIME } else { Duration::ZERO };
             labels.insert(RELEASED.into(), wait.as_secs().to_string());
         }
         match put_versioned(bucket, &heartbeat_name(name), &labels, condition, text.into()).await {

@@ -105,7 +105,8 @@ impl Evidence {
     pub(crate) async fn question(&self, bucket: &dyn Bucket, sources: &[&Source]) -> String {
         let mut text = String::from(
             "several clusters may have the newest state, because each has writes that the others lack. If the right one \
-             is running, promote it (POST /auto-backup?promote). Otherwise choose one in the configuration file:",
+             is running, promote it (POST /auto-backup?promote). Otherwise choose one, with -at, with ?cluster=ID in \
+             the URL, or in the configuration file:",
         );
         for source in sources {
             let others: Vec<Writes> =

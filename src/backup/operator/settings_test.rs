@@ -6,15 +6,16 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use tokio::time::Instant;
 
-use crate::access::pending_object::probe_name;
+use crate::access::pending_object::{probe_name, sweep};
 use crate::access::store_checks::{check_rules, conditions, object_settings};
 use crate::archive::restoring::restore::OnProgress;
 use crate::config;
+use crate::recovery::restore_error::Cause;
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::{UnixTime, World};
 use rqlite_objects::bandwidth::Bandwidth;
-use rqlite_objects::{Bucket, Condition, Error, Http, Labels, Location, put};
+use rqlite_objects::{Bucket, Condition, Error, Http, Labels, Location, put, split};
 
 /// Content of the test object.
 const CONTENT: &[u8] = b"rqlited writes this to find out whether backups will work, and removes it\n";
@@ -64,13 +65,34 @@ pub fn run<'a>(world: &'a World, path: &'a Path, on_progress: OnProgress<'a>) ->
     })
 }
 
+/// Removes the test objects that an interrupted [`run`] may have left.
+pub fn clean_up<'a>(world: &'a World, path: &'a Path) -> BoxFuture<'a, Result<(), Cause>> {
+    Box::pin(async {
+        let location = config::backup(world, path)?.location;
+        let bucket = location.open(&Http::new(world)?)?;
+        let probe = probe_name(&location);
+        sweep(&*bucket, &probe, world.clock.now()).await;
+        for name in listed_probes(location.name()).iter().chain([&probe]) {
+            if bucket.head(name).await?.is_some() {
+                bucket.remove(name).await?;
+            }
+        }
+        Ok(())
+    })
+}
+
+/// Backups create this directory anyway, so the test leaves no additional directory behind.
+fn listed_probes(name: &str) -> [String; 2] {
+    [1, 2].map(|number| format!("{name}.owner/probe-{number}"))
+}
+
 async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Result<(), ProbeError> {
     let settings = config::backup(world, path)?;
     let location = &settings.location;
     let http = Http::new(world)?;
     crate::store_errors::prepare(world, &http, location)?;
     let bucket = location.open(&http)?;
-    on_progress(&format!("ok      {} is valid: {location}", path.display()));
+    on_progress(&format!("ok      {} is valid: {location}", config::shown(path)));
     let probe = probe_name(location);
     let labels = Labels::from([("rqlite-probe".into(), "1".into())]);
 
@@ -191,14 +213,12 @@ async fn read_range(bucket: &dyn Bucket, name: &str) -> Result<bool, Error> {
 
 /// Lists a directory starting after a given name, as the log archive does.
 async fn list_after(bucket: &dyn Bucket, name: &str) -> Result<(), Error> {
-    // Backups create this directory anyway, so the test leaves no additional directory behind.
-    let directory = format!("{name}.owner/");
-    let names = [1, 2].map(|number| format!("{directory}probe-{number}"));
+    let names = listed_probes(name);
     let listing = async {
         for name in &names {
             put(bucket, name, &Labels::new(), Condition::None, CONTENT.into()).await?;
         }
-        bucket.list_under(&directory, &names[0]).try_next().await
+        bucket.list_under(split(&names[0]).0, &names[0]).try_next().await
     };
     let first = listing.await;
     for name in &names {

@@ -12,6 +12,7 @@ use super::restore_error::RestoreError;
 use crate::access::unpack;
 use crate::archive::pages::Inheritance;
 use crate::config;
+use crate::leader::prefix::find_survivor;
 use crate::recovery::{self, Recovered};
 use rqlite_base::go;
 use rqlite_base::metrics::Metrics;
@@ -49,7 +50,7 @@ pub enum Error {
 
 /// The outcome when a follower with `-auto-restore` asks the leader to transfer leadership to it.
 enum Asked {
-    /// The leader restores the backup itself, or already has data.
+    /// The leader restores the backup itself, already has data, or was right to begin empty.
     Restores,
     /// The followers know the leader, but it doesn't act as a leader until a quorum has answered it.
     HasNoQuorum,
@@ -66,6 +67,8 @@ pub struct Restore {
     pub recovered: watch::Sender<Option<Recovered>>,
     pub node_id: String,
     pub inheritance: Inheritance,
+    /// Whether this cluster is meant to take the place of the one that has made the backups.
+    pub is_replacement: bool,
 }
 
 impl Restore {
@@ -77,7 +80,6 @@ impl Restore {
             let mut restorer = None;
             loop {
                 if self.store.consistency().was_written() {
-                    self.report_if_unused().await;
                     return Ok(());
                 }
                 if !self.store.is_leader() {
@@ -106,9 +108,7 @@ impl Restore {
                     Ok(Some(recovered)) => recovered,
                     Ok(None) => {
                         attempt.give_up().await;
-                        tracing::warn!(
-                            "{location} has no backup, so the cluster starts empty, because if_exists is set"
-                        );
+                        tracing::warn!("{location} has no backup, so the cluster starts empty");
                         self.metrics.store.num_auto_restores_skipped.increment();
                         self.store.consistency().begin_empty();
                         return Ok(());
@@ -149,16 +149,8 @@ impl Restore {
         })
     }
 
-    /// Warns if the cluster's first write wasn't the load of a backup. A leader without `-auto-restore` takes writes
-    /// until it hands over.
-    async fn report_if_unused(&self) {
-        let config::Restore { location, if_exists, continue_on_failure, .. } = &self.settings;
-        if !if_exists && !continue_on_failure && !self.store.backups().was_loaded().await {
-            tracing::warn!(
-                "-auto-restore was not applied: the cluster has data that doesn't come from the backup in {location}. If it was to start \
-                 from that backup, stop it, empty its data directories, and start all nodes with -auto-restore"
-            );
-        }
+    async fn has_nothing_to_restore(&self) -> bool {
+        self.settings.if_exists && matches!(recovery::is_empty(&self.world, &self.http, &self.settings).await, Ok(true))
     }
 
     /// Waits until this node leads, its leader changes, or the database has data. Meanwhile asks the leader to transfer
@@ -217,7 +209,9 @@ impl Restore {
         let address = &leader.node.raft_addr;
         let id = &leader.id;
         let description = self.client.describe(address, LEADER_TIMEOUT).await?;
-        if description.is_empty {
+        if description.is_empty && self.has_nothing_to_restore().await {
+            Ok(Asked::Restores)
+        } else if description.is_empty {
             tracing::info!("node {id} leads without -auto-restore; asking it to let this node lead");
             self.client.step_down(address, Some(&self.node_id), LEADER_TIMEOUT).await?;
             Ok(Asked::SteppedDown)
@@ -316,10 +310,26 @@ impl Restore {
             if left.is_zero() || matches!(error, RestoreError::Undecided(_)) {
                 return Err(error);
             }
-            attempt.report_failure(&format!("{error}; trying again"));
+            attempt.report_failure(&format!("{error}; trying again").replace('\n', " "));
             sleep(backoff.min(left)).await;
             backoff *= 2;
         }
+    }
+
+    /// The first node of a grown cluster may have no `-join`. If it alone loses its disk, its usual command must not make a
+    /// second database that looks like the real one.
+    async fn refuse_beside_survivors(&self) -> Result<(), RestoreError> {
+        let location = &self.settings.location;
+        if self.is_replacement
+            && self.store.members().list().len() == 1
+            && let Some(address) = find_survivor(&*location.open(&self.http)?, location.name(), &self.store).await?
+        {
+            return Err(RestoreError::Undecided(format!(
+                "the cluster of these backups is still running at {address}. Add -join {address} to become a part of it, \
+             or use -auto-restore instead of -backup for a second database"
+            )));
+        }
+        Ok(())
     }
 
     async fn fetch(
@@ -331,6 +341,7 @@ impl Restore {
         if settings.if_exists && recovery::is_empty(&self.world, &self.http, settings).await? {
             return Ok(None);
         }
+        self.refuse_beside_survivors().await?;
         let directory = attempt.directory().await?;
         let on_progress = &mut |message: &str| attempt.report(message);
         let recovered = recovery::recover(&self.world, &self.http, settings, &directory, received, on_progress).await;

@@ -40,7 +40,7 @@ pub enum RestoreError {
     Context { context: String, source: Box<Self> },
     /// The newest state can't be recovered, but the object store has older ones.
     #[error(
-        "{source}\nIf that can't be repaired, choose an older state, in the configuration file or with -restore-from and -at:\n  {}",
+        "{source}\nIf that can't be repaired, choose an older state, in the configuration file or with -at:\n  {}",
         alternatives.join("\n  ")
     )]
     WithAlternatives { source: Box<Self>, alternatives: Vec<String> },

@@ -4,6 +4,7 @@ use std::str::FromStr;
 
 use crate::archive::restoring::recovery_point::RecoveryPoint;
 use rqlite_base::point_name;
+use rqlite_base::world::UnixTime;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
@@ -21,6 +22,13 @@ pub enum RecoverySource {
     #[default]
     Backup,
     Archive,
+}
+
+impl Target {
+    /// Parses the value of `-at`. Unlike a file, which is read again on other days, it may have a time such as `10m`.
+    pub fn parse(text: &str, now: UnixTime) -> Result<Self, String> {
+        text.parse().or_else(|_| RecoveryPoint::parse(text, now).map(Self::Point))
+    }
 }
 
 impl FromStr for Target {

@@ -59,13 +59,7 @@ pub(super) fn examine(api: &Api, memory: &mut Memory, has_stepped_down: bool) ->
     if let Some(store) = api.store() {
         found.extend(service(store, memory, blocker, has_stepped_down));
         found.extend(damage(api, store));
-        found.extend(store.schedule().last(Duty::RecoveryCheck).findings.first().map(|why| {
-let text = format!(
-                "the database is damaged, as it was in the backup that this cluster was recovered from: {why}. Restore an \
-                 earlier state, or run REINDEX if only an index is named"
-);
-Problem::new(&kind::DAMAGED, text).about(Subject::Duty(Duty::RecoveryCheck.name()))
-}));
+        found.extend(damaged_recovery(store));
         found.extend(memory.is_unreadable.then(|| {
             let lines = "[+]leader ok\n[+]store ok\n[+]db not ok: (the database can't be opened, [])";
             Problem::new(&kind::UNREADABLE, "the database can't be opened for reads").refusing(lines)
@@ -98,7 +92,19 @@ Problem::new(&kind::DAMAGED, text).about(Subject::Duty(Duty::RecoveryCheck.name(
     let undelivered = api.open.get().and_then(|open| open.cdc.as_ref()?.failure());
     found.extend(undelivered.map(|text| Problem::new(&kind::CHANGES_FAIL, text).logged()));
     found.extend(panics(api, memory));
+    for (flag, text) in api.health.ignored_flags.lock().iter() {
+        found.push(Problem::new(&kind::FLAG_IGNORED, text).about(Subject::Flag(flag)));
+    }
     found
+}
+
+fn damaged_recovery(store: &Store) -> Option<Problem> {
+    let why = store.schedule().last(Duty::RecoveryCheck).findings.into_iter().next()?;
+    let text = format!(
+        "the database is damaged, as it was in the backup that this cluster was recovered from: {why}. Restore an \
+         earlier state, or run REINDEX if only an index is named"
+    );
+    Some(Problem::new(&kind::DAMAGED, text).about(Subject::Duty(Duty::RecoveryCheck.name())))
 }
 
 fn panics(api: &Api, memory: &mut Memory) -> Option<Problem> {
@@ -161,7 +167,7 @@ fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_step
         None => (false, store.consistency().presumed_recovery()),
     };
     if let Some(progress) = recovery.filter(|_| !store.consistency().was_written()) {
-        let text = format!("the backup of -auto-restore is being restored: {progress}");
+        let text = format!("the backup is being restored: {progress}");
         let lines = format!("{NOT_READY}: {text}");
         return Some(Problem::new(&kind::STARTING, text).about(Subject::Wait(Wait::Backup)).refusing(lines));
     }
@@ -250,7 +256,9 @@ fn remedy(api: &Api, store: &Store) -> (String, Remedy) {
     } else {
         backups.describe_newest()
     };
-    let config = config.display();
+    // A URL that is in use has no credentials, but a shell would split it at its parameters.
+    let config = config.display().to_string();
+    let config = if config.contains('?') { format!("'{config}'") } else { config };
     let commands =
         format!("`rqlited -restore-from {config} -at latest good.sqlite`, then `.restore good.sqlite` in the shell");
     (format!("{ALONE}. Restore {source}: {commands}"), Remedy::Restore)
@@ -380,7 +388,7 @@ fn overdue_duties(store: &Store) -> Vec<Problem> {
 /// Returns the problems of a leader's backups.
 fn backups(backups: Option<&AutoBackups>) -> Vec<Problem> {
     let Some(backups) = backups else {
-        let text = "there are no automatic backups (-auto-backup): if all nodes are lost, so is the data";
+        let text = "there are no automatic backups (-backup URL): if all nodes are lost, so is the data";
         return vec![Problem::new(&kind::NO_BACKUPS, text)];
     };
     let seconds = |time: Duration| go::Duration::from_std(Duration::from_secs(time.as_secs()));

@@ -1,7 +1,7 @@
 //! The state that a node keeps from one judgement of its health to the next. This module also logs what has changed
 //! between two judgements.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -26,6 +26,7 @@ pub struct Health {
     /// One element for each group of files that the node reloads when they change. Each element says why the current
     /// content of its files was rejected, if it was.
     pub(super) rejections: Vec<Rejection>,
+    pub(super) ignored_flags: Mutex<BTreeMap<&'static str, String>>,
     pub(super) memory: Mutex<Memory>,
 }
 
@@ -59,7 +60,14 @@ pub(super) struct Memory {
 
 impl Health {
     pub fn new(rejections: Vec<Rejection>) -> Self {
-        Self { began: Instant::now(), rejections, memory: Mutex::default() }
+        Self { began: Instant::now(), rejections, ignored_flags: Mutex::default(), memory: Mutex::default() }
+    }
+
+    /// Records why a `flag` doesn't have the effect that an operator would expect. `None` ends the problem.
+    pub fn set_ignored(&self, flag: &'static str, why: Option<String>) {
+        let mut flags = self.ignored_flags.lock();
+        flags.remove(flag);
+        flags.extend(why.map(|why| (flag, why)));
     }
 }
 

@@ -59,6 +59,7 @@ kinds! {
     NODE_UNREACHABLE = "node_unreachable", Warning, "a-node-doesnt-answer", None;
     NODE_LAGS = "node_lags", Warning, "a-node-lags-behind", Some("no node lags behind any more");
     ELECTIONS = "frequent_elections", Warning, "the-leader-changes-often", Some("the leader no longer changes often");
+    FLAG_IGNORED = "flag_ignored", Warning, "a-flag-is-ignored", Some("no flag is ignored any more");
     FILE_REJECTED = "file_rejected", Error, "a-changed-file-is-rejected", None;
     BACKUPS_FAIL = "backups_fail", Error, "backups-fail", Some("automatic backups work again");
     BACKUPS_BEHIND = "backups_behind", Warning, "backups-fall-behind", Some("backups are no longer behind");
@@ -110,6 +111,7 @@ pub(super) enum Subject {
     Repair(u64),
     /// The periodic duty with this name.
     Duty(&'static str),
+    Flag(&'static str),
     Wait(Wait),
     Remedy(Remedy),
     FullBackup,

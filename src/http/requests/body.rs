@@ -13,6 +13,7 @@ use std::{borrow::Cow, collections::BTreeMap};
 use jiter::{Jiter, JiterError, Peek};
 use memchr::memchr_iter;
 
+use rqlite_base::sql::{Class, classify};
 use rqlite_db::command::{Parameter, Statement, Statements, Value};
 
 /// Why a body is refused. The client gets a plain 400 with this text.
@@ -22,6 +23,9 @@ pub enum Error {
     InvalidJson,
     #[error("invalid request")]
     InvalidRequest,
+    /// A body that was probably typed by hand.
+    #[error(r#"{0}; send an array of statements, as in ["SELECT 1"] or [["SELECT ?", 1]]"#)]
+    WrongForm(Box<Error>),
     #[error("no statements")]
     NoStatements,
     /// Contains a number as the client wrote it, or the name of the Go type for a JSON value.
@@ -42,6 +46,17 @@ const PARAMETERS_MAX: usize = 32_766;
 /// Only `/db/execute` (without `queue`) and `/db/query` accept SQL text; all other endpoints parse every body as JSON.
 pub(crate) fn is_text(content_type: &[u8]) -> bool {
     content_type.starts_with(b"text/plain")
+}
+
+/// Adds the right form to an `error` about a body that is no array. Clients that name a Content-Type get rqlite's exact
+/// message, unless they call SQL text JSON.
+pub(crate) fn with_advice(error: Error, content_type: &[u8], body: &[u8]) -> Error {
+    let body = body.trim_ascii_start();
+    let is_by_hand = content_type.is_empty() || content_type == b"application/x-www-form-urlencoded";
+    let beginning = String::from_utf8_lossy(&body[..body.len().min(256)]);
+    let is_sql = !matches!(classify(&beginning), Class::Empty | Class::Other);
+    let needs_advice = is_sql && !is_text(&content_type.to_ascii_lowercase()) || is_by_hand && body.starts_with(b"{");
+    if needs_advice { Error::WrongForm(error.into()) } else { error }
 }
 
 /// Returns how many bytes the parser needs for copies of `body`. The parser makes copies only if the body isn't valid

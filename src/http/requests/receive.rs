@@ -31,10 +31,13 @@ pub(crate) struct Received {
     pub held: Reservation,
 }
 
+fn content_type(call: &Call) -> &[u8] {
+    call.headers.get(CONTENT_TYPE).map_or(b"", HeaderValue::as_bytes)
+}
+
 /// Receives the statements of a body: SQL text if the Content-Type says so, else JSON.
 pub(crate) async fn text_or_json(call: &Call, body: Body) -> Result<Received, Failure> {
-    let content_type = call.headers.get(CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
-    if !body::is_text(content_type) {
+    if !body::is_text(content_type(call)) {
         return json(call, body).await;
     }
     let (bytes, mut held) = collect(call, body).await?;
@@ -50,7 +53,10 @@ pub(crate) async fn json(call: &Call, body: Body) -> Result<Received, Failure> {
     let (bytes, mut held) = collect(call, body).await?;
     let copied = reserve_for_parsing(call, &mut held, &bytes)?;
     let admit = |statements: &_| admit(call, &mut held, copied, statements);
-    let statements = body::parse_json(&bytes, admit)?;
+    let statements = body::parse_json(&bytes, admit).map_err(|failure| match failure {
+        Failure::Body(error) => body::with_advice(error, content_type(call), &bytes).into(),
+        other => other,
+    })?;
     reserve_for_running(call, &mut held, statements.largest(), statements.texts())?;
     Ok(Received { statements, bytes, held })
 }

@@ -92,9 +92,7 @@ struct Zero {
 /// Reads the log and repairs what a crash left.
 pub(crate) fn start(disk: &dyn Disk, paths: &Paths) -> Result<Started, Error> {
     disk.create_dir(&paths.log).context("create", &paths.log)?;
-    let names = disk.list(&paths.log).context("list", &paths.log)?;
-    let found: Vec<(u64, PathBuf)> =
-        names.iter().filter_map(|name| Some((segment::parse_name(name)?, paths.log.join(name)))).collect();
+    let found = list(disk, paths)?;
     let file = match VoteFile::read(disk, &paths.vote)? {
         Some(file) => file,
         None => first_start(disk, paths, &found)?,
@@ -105,6 +103,18 @@ pub(crate) fn start(disk: &dyn Disk, paths: &Paths) -> Result<Started, Error> {
     disk.sync_dir(&paths.root).context("sync directory", &paths.root)?;
     let scan = scan(disk, paths, &file, found)?;
     apply(disk, paths, file, scan)
+}
+
+/// Returns the first index and the path of each segment.
+fn list(disk: &dyn Disk, paths: &Paths) -> Result<Vec<(u64, PathBuf)>, Error> {
+    let names = disk.list(&paths.log).context("list", &paths.log)?;
+    Ok(names.iter().filter_map(|name| Some((segment::parse_name(name)?, paths.log.join(name)))).collect())
+}
+
+/// Returns the segments that a start would find, and changes nothing.
+pub(super) fn segments(disk: &dyn Disk, paths: &Paths) -> Result<Vec<Segment>, Error> {
+    let file = VoteFile::read(disk, &paths.vote)?.unwrap_or_default();
+    Ok(scan(disk, paths, &file, list(disk, paths)?)?.segments)
 }
 
 /// Repairs the log in `directory` (`DATA/raft`) in the same way as a start does. Returns the index after the last

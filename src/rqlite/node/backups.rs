@@ -26,7 +26,9 @@ pub fn reload(world: &World, path: &Path, now: Settings) -> Reloaded<Settings> {
     let inside = world.clone();
     let file = path.to_path_buf();
     let parse = move |contents: &[Vec<u8>]| parse(&inside, &file, &contents[0]).map_err(|error| error.to_string());
-    let settings = Reloaded::parsed(&*world.disk, vec![path.into()], now, parse);
+    // A URL has no file that could change.
+    let files = Vec::from_iter(config::is_file(world, path).then(|| path.into()));
+    let settings = Reloaded::parsed(&*world.disk, files, now, parse);
     spawn(settings.clone().watch(world.clone()));
     settings
 }

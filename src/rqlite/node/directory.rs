@@ -42,12 +42,22 @@ pub(super) struct Own {
     unfinished: Option<Directory>,
 }
 
+/// Returns the id of the node. Without `-node-id`, it defaults to the Raft address. That address can change, for example
+/// with the name of a new container, so the id that the data directory already has is kept.
+pub(super) fn node_id(world: &World, config: &Config) -> String {
+    let kept = DataDir::owner(&*world.disk, &config.data_dir).filter(|_| config.node_id == config.raft_adv);
+    kept.unwrap_or_else(|| config.node_id.clone())
+}
+
 /// Locks the data directory. Waits while its disk is full, and a short time for another process to end.
 ///
-/// `extensions` has the names of this node's extensions.
-pub(super) async fn lock(world: &World, config: &Config, extensions: &[String]) -> Result<Locked, Error> {
-    let Config { data_dir: path, .. } = config;
-    let open = || {
+/// `extensions` has the names of this node's extensions. The node's id in `config` may change.
+pub(super) async fn lock(world: &World, config: &mut Config, extensions: &[String]) -> Result<Locked, Error> {
+    let given = config.clone();
+    let path = &given.data_dir;
+    let mut open = || {
+        data_dir::unused::renew(world, &given)?;
+        config.node_id = node_id(world, &given);
         let outcome = match files::owner(&*world.disk, path)? {
             Owner::Node => None,
             Owner::TakenOver(outcome) => Some(outcome),

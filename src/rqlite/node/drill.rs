@@ -74,7 +74,7 @@ async fn drill(world: &World, path: &Path, directory: &Path, on_check: &mut (dyn
             let check = Check::failed("settings", why.clone());
             on_check(&check);
             return Report {
-                place: path.display().to_string(),
+                place: config::shown(path),
                 at,
                 has_settings: false,
                 recovery: Err(why),

@@ -2,11 +2,14 @@
 //!
 //! A start and `-check-takeover` share this code, so that nothing can pass the check and then stop the start.
 
+use std::path::Path;
 use std::sync::Arc;
 
 use super::{Error, backups, reported};
 use crate::auth::Auth;
 use crate::backup::Auto;
+use crate::backup::config::{is_file, shown};
+use crate::backup::recovery::Target;
 use crate::cdc::Cdc;
 use crate::cluster::discovery::Discovery;
 use crate::config::Config;
@@ -76,7 +79,32 @@ impl Inputs {
 
 /// Reads the settings for automatic backups and restores.
 pub(super) fn read_auto(world: &World, config: &Config) -> Result<Option<Auto>, Error> {
-    Ok(Auto::read(world, config.auto_backup.as_deref(), config.auto_restore.as_deref())?)
+    if let Some(store) = config.auto_backup.as_ref().filter(|_| config.has_backup_flag) {
+        check_store(world, store, &config.data_dir)
+            .map_err(|why| Error::Restore(format!("-backup {}: {why}", shown(store))))?;
+    }
+    let mut auto = Auto::read(world, config.auto_backup.as_deref(), config.auto_restore.as_deref())?;
+    if let Some(restore) = auto.as_mut().and_then(|auto| auto.restore.as_mut()) {
+        restore.if_exists |= config.has_backup_flag;
+        if let Some(at) = &config.restore_at {
+            restore.at = Target::parse(at, world.clock.now()).map_err(|why| Error::Restore(format!("-at: {why}")))?;
+        }
+    }
+    Ok(auto)
+}
+
+/// Refuses two likely mistakes in the value of `-backup`.
+fn check_store(world: &World, store: &Path, data_dir: &Path) -> Result<(), &'static str> {
+    match is_file(world, store) {
+        true if store.to_string_lossy().contains('?') => {
+            Err("parameters need a URL, as in file:///DIRECTORY?retention=1d")
+        }
+        true if matches!(world.disk.exists(store), Ok(false)) => {
+            Err("no such directory; mount its volume or create it, or give a URL such as s3://BUCKET/PATH")
+        }
+        false if store.starts_with(data_dir) => Err("backups in the data directory would be lost together with it"),
+        _ => Ok(()),
+    }
 }
 
 /// Fails as a start would, if a file that the flags name can't be used. Returns the names of the extensions' files, and

@@ -100,9 +100,7 @@ async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {
         settings.fingerprint = Some(fingerprint);
     }
     if !applied.timeline.is_empty() && !parts.options.archives.load(Ordering::Relaxed) {
-        tracing::warn!(
-            "the log archive ends here: the configuration file of -auto-backup on this node doesn't ask for one"
-        );
+        tracing::warn!("the log archive ends here: this node has neither -backup, nor -auto-backup with history");
         settings.timeline = Some(String::new());
     }
     if settings.foreign_keys_default.is_none() && applied.foreign_keys_default && !applied.foreign_keys {

@@ -372,7 +372,8 @@ impl Archive {
         is_behind.then(|| format!("the log entries {} to {wanted}", observed.archived + 1))
     }
 
-    fn last_change(&self) -> u64 {
+    /// Returns the index of the last entry that has changed the database, or 0.
+    pub fn last_change(&self) -> u64 {
         self.observed.lock().last_change.map_or(0, |id| id.index)
     }
 

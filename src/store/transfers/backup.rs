@@ -236,11 +236,6 @@ impl Backups {
         Ok(state(&applied))
     }
 
-    /// Whether this node's database was ever loaded from a file.
-    pub async fn was_loaded(&self) -> bool {
-        self.machine.call(|machine| !machine.applied().loaded_sha256.is_empty()).await
-    }
-
     /// Ends the running backups when the node stops. Otherwise the node's last checkpoint would first have to save old
     /// pages for them.
     pub(crate) async fn end_backups(&self) {

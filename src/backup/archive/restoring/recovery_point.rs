@@ -37,8 +37,11 @@ impl RecoveryPoint {
 
     fn parse_with(text: &str, time: impl Fn(&str) -> Option<DateTime<Utc>>, examples: &str) -> Result<Self, String> {
         let whole = text;
-        let (timeline, text) =
-            text.split_once('/').map_or((None, text), |(timeline, text)| (Some(timeline.to_string()), text));
+        // The log writes its dates with slashes.
+        let (timeline, text) = text
+            .split_once('/')
+            .filter(|_| time(whole).is_none())
+            .map_or((None, text), |(timeline, text)| (Some(timeline.to_string()), text));
         let timeline = match (timeline, text.parse()) {
             (Some(timeline), Ok(index)) => return Ok(Self::Entry { timeline, index }),
             (timeline, _) => timeline,
@@ -62,6 +65,7 @@ mod tests {
         check("2026-12-21T14:03:00.5", time(1_797_861_780_500));
         check("2026-12-21 14:03:00", time(1_797_861_780_000));
         check("2026-12-21T15:03:00+01:00", time(1_797_861_780_000));
+        check("2026/12/21 15:03:00 +01:00", time(1_797_861_780_000));
         check("abc/17", Ok(RecoveryPoint::Entry { timeline: "abc".into(), index: 17 }));
         check("abc/2026-12-21T14:03:00Z", in_timeline(Some("abc".into()), 1_797_861_780_000));
         check("abc/x", Err("abc/x is neither a time such as 2026-12-21T14:03:00Z, nor TIMELINE/INDEX".into()));

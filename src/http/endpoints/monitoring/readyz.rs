@@ -1,18 +1,13 @@
 //! GET /readyz: shows whether this node can serve requests.
 
-use std::time::Duration;
-
 use hyper::StatusCode;
-use tokio::time::{sleep, timeout};
 
 use crate::api::{Call, Failure, Params, Response};
+use crate::endpoints::catch_up::catch_up;
 use crate::health;
 use crate::requests::params::{AnyNode, parameters};
 use crate::responses::response;
 use rqlite_store::Store;
-
-/// Pause before the leader is asked again for the index of its last acknowledged write.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 parameters! {
     pub(crate) struct Readyz {
@@ -52,32 +47,13 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Readyz>) -> Result
     }
     lines.extend(["[+]leader ok", "[+]store ok"]);
     if params.sync {
-        let store = call.store()?;
-        let synced = timeout(limit, async {
-            store.consistency().catch_up(confirmed_index(&call, store, limit).await, limit).await
-        });
-        if synced.await != Ok(true) || store.awaits_database() {
+        if !catch_up(&call, limit).await? {
             return not_ready(&lines, "[+]sync timeout");
         }
         lines.push("[+]sync ok");
     }
     lines.push("[+]db ok");
     Ok(response::ok(response::TEXT, lines.join("\n")))
-}
-
-/// Returns the index of the last acknowledged write, once a leader has confirmed it.
-async fn confirmed_index(call: &Call, store: &Store, limit: Duration) -> u64 {
-    loop {
-        let other = store.leader().filter(|leader| leader.id != call.api.config.node_id).zip(call.api.open.get());
-        let index = match other {
-            Some((leader, open)) => open.cluster.confirmed_index(&leader.node.raft_addr, limit).await.ok(),
-            None => store.consistency().confirmed_index().await.ok(),
-        };
-        match index {
-            Some(index) => return index,
-            None => sleep(POLL_INTERVAL).await,
-        }
-    }
 }
 
 fn not_ready(passed: &[&str], failed: &str) -> Result<Response, Failure> {

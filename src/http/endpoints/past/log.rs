@@ -20,6 +20,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use crate::api::{Call, Failure, Params, Permission, Response};
+use crate::endpoints::catch_up::catch_up;
 use crate::requests::params::{AnyNode, Layout, Parameters, parameters};
 use crate::responses::error::cause;
 use crate::responses::response;
@@ -43,13 +44,18 @@ parameters! {
     pub(crate) struct Log {
         filter: page::Wanted,
         layout: Layout,
-        _node: AnyNode,
+        /// Waits until this node has everything that the leader has committed.
+        sync: bool,
+        node: AnyNode,
     }
 }
 
 pub(crate) async fn handle(call: Call, Params(params): Params<Log>) -> Result<Response, Failure> {
     if !matches!(&Vec::<String>::read("table", &call.query)[..], [] | [_]) || call.query.get("table") == Some("") {
         return Err(Failure::invalid("table must name one table"));
+    }
+    if params.sync && !catch_up(&call, params.node.timeout.or_default()).await? {
+        return Err(Failure::RetryLater(cause("this node hasn't caught up with a leader")));
     }
     let filter = Filter::parse(&params.filter, call.api.world.clock.now())?;
     let _held = call.api.memory.reserve(MEMORY_BYTES)?;

@@ -96,8 +96,8 @@ fn with_exported_types(text: &str) -> String {
     ["rqlite_peer::", "rqlite_raft::"].iter().fold(text.into(), |text, path| text.replace(path, &exported(path)))
 }
 
-/// rqlite's format: `[rqlited] 2026/11/22 21:42:43 message`. The level of a warning or an error comes before its
-/// message, such as `WARN: `.
+/// rqlite's format, with the time's zone: `[rqlited] 2026/11/22 21:42:43 +01:00 message`. The level of a warning or an
+/// error comes before its message, such as `WARN: `.
 struct Text;
 
 impl<S, N> FormatEvent<S, N> for Text
@@ -112,7 +112,7 @@ where
             _ if target.starts_with("openraft") => "raft",
             _ => "rqlited",
         };
-        let now = chrono::Local::now().format("%Y/%m/%d %H:%M:%S");
+        let now = chrono::Local::now().format("%Y/%m/%d %H:%M:%S %:z");
         write!(writer, "[{component}] {now} ")?;
         let level = *event.metadata().level();
         if level <= Level::WARN {

@@ -13,7 +13,7 @@ mod takeover;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::ffi::OsString;
-use std::io::{self, IsTerminal};
+use std::io::{self, IsTerminal, Write};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
@@ -38,6 +38,9 @@ const LOG_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the end of the process waits for work that can't be interrupted. No acknowledged write depends on it.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// How long an interrupted test of a store tries to remove its objects.
+const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
 // SAFETY: all values of `MiMalloc` use the same heap.
 #[global_allocator]
 static ALLOCATOR: os::ProfiledAllocator<MiMalloc> = unsafe { os::ProfiledAllocator::new(MiMalloc, MiMalloc) };
@@ -61,8 +64,8 @@ fn main() -> ExitCode {
         Outcome::UndoTakeover(path) => return takeover::undo(&path),
         Outcome::HashPassword => return hash_password(),
         Outcome::Exit { code, stdout, stderr } => {
-            print!("{stdout}");
-            eprint!("{stderr}");
+            // Either may be a pipe that is closed.
+            let _ = (write!(io::stdout(), "{stdout}"), write!(io::stderr(), "{stderr}"));
             return ExitCode::from(code);
         }
     };
@@ -160,15 +163,23 @@ fn serve(config: Config, arguments: Vec<OsString>, stop: watch::Sender<bool>, lo
 
 /// Tests the automatic backups that the configuration file at `path` describes.
 fn test_backup(path: &Path) -> ExitCode {
-    let runtime = os::runtime();
-    let world = os::world();
-    let print = &mut recovery::print;
-    let probing = settings_test::run(&world, path, print);
-    match runtime {
-        Ok(runtime) if runtime.block_on(runtime::scope(world.entropy.next_u64(), probing)) => ExitCode::SUCCESS,
-        Ok(_) => ExitCode::FAILURE,
-        Err(error) => failed(&error),
-    }
+    let mut has_passed = false;
+    recovery::run(async |world| {
+        let print = &mut recovery::print;
+        tokio::select! {
+            biased;
+            () = recovery::interrupted() => {}
+            passed = settings_test::run(world, path, print) => {
+                has_passed = passed;
+                return Ok(());
+            }
+        }
+        match tokio::time::timeout(CLEAN_UP_TIMEOUT, settings_test::clean_up(world, path)).await {
+            Ok(Ok(())) => Err("interrupted".into()),
+            _ => Err("interrupted; the store may still have test objects with `probe` in their names".into()),
+        }
+    });
+    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 /// Reads a password, from the terminal without showing it, and prints its hash.
@@ -181,8 +192,8 @@ fn hash_password() -> ExitCode {
     match read {
         Ok(password) if password.is_empty() => eprintln!("the password is empty"),
         Ok(password) => {
-            println!("{}", hash::hash(&password, &*os::world().entropy));
-            return ExitCode::SUCCESS;
+            let printed = writeln!(io::stdout(), "{}", hash::hash(&password, &*os::world().entropy));
+            return printed.map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
         }
         Err(error) => eprintln!("cannot read the password: {error}"),
     }
@@ -211,6 +222,7 @@ async fn run(world: rqlite::world::World, config: Config, stopped: watch::Receiv
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
         tracing::info!("node HTTP API available at {scheme}://{address}");
         tracing::info!("connect using the command-line tool via 'rqlite -H {host} -p {port}'");
+        tracing::info!("the console is at {scheme}://{address}/console/");
     };
     node::run(world, config, stopped, Box::new(announce)).await
 }

@@ -40,6 +40,12 @@ pub fn run(work: impl AsyncFnOnce(&World) -> Result<(), Cause>) -> ExitCode {
         .and_then(|runtime| runtime.block_on(runtime::scope(world.entropy.next_u64(), work(&world))));
     match done {
         Ok(()) => ExitCode::SUCCESS,
+        // Nobody reads the result of a query any more.
+        Err(error)
+            if error.downcast_ref().is_some_and(|error: &io::Error| error.kind() == io::ErrorKind::BrokenPipe) =>
+        {
+            ExitCode::FAILURE
+        }
         Err(error) => {
             report(&error.to_string());
             ExitCode::FAILURE
@@ -65,7 +71,7 @@ pub async fn work_in<T>(directory: &TempDir, work: impl Future<Output = T>) -> R
     Err("interrupted".into())
 }
 
-async fn interrupted() {
+pub async fn interrupted() {
     match (signal(SignalKind::interrupt()), signal(SignalKind::terminate())) {
         (Ok(mut interrupt), Ok(mut terminate)) => {
             _ = future::select(pin!(interrupt.recv()), pin!(terminate.recv())).await
@@ -74,13 +80,13 @@ async fn interrupted() {
     }
 }
 
-/// Prints a string with control characters escaped, because it may contain names from the object store.
+/// Prints a string with control characters escaped, because it may contain names from the object store. If nobody
+/// reads the output any more, the work still runs to its end, and so cleans up.
 pub fn print(text: &str) {
-    println!("{}", escape::screen(text));
+    let _ = writeln!(io::stdout(), "{}", escape::screen(text));
 }
 
-/// Like [`print()`], on standard error. Write errors are ignored, so that the work continues if standard error is
-/// closed.
+/// Like [`print()`], on standard error.
 pub fn report(text: &str) {
     let _ = writeln!(io::stderr(), "{}", escape::screen(text));
 }
@@ -161,10 +167,10 @@ async fn show_restorable(world: &World, settings: &config::Restore) -> Result<()
         stretches.iter().for_each(|stretch| print(&stretch.to_string()));
         kept.iter().for_each(|base| print(base));
         notes.iter().for_each(|note| print(&format!("  {note}")));
-        println!("  {}", escape::screen(content));
+        print(&format!("  {content}"));
         if !is_read {
-            println!(
-                "  all objects for these recovery points are there, but too large or too many to be read now; -drill and -prove read them"
+            print(
+                "  all objects for these recovery points are there, but too large or too many to be read now; -drill and -prove read them",
             );
         }
     }
@@ -191,7 +197,7 @@ fn ensure_free(file: &Path) -> Result<(), String> {
 
 pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> ExitCode {
     run(async |world| {
-        let at = at.parse()?;
+        let at = recovery::Target::parse(at, world.clock.now())?;
         ensure_free(file)?;
         let settings = config::Restore { at, ..config::recovery_of(world, path)? };
         let http = Http::new(world)?;
@@ -224,7 +230,7 @@ pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> Ex
             let advice = "its base backup was made of a damaged file, so choose an earlier recovery point";
             return Err(format!("{} is damaged: {damage}; {advice}", file.display()).into());
         }
-        println!("{} is the database", file.display());
+        print(&format!("{} is the database", file.display()));
         Ok(())
     })
 }

@@ -1,0 +1,14 @@
+//! Finds the name that a user has probably meant.
+
+use strsim::damerau_levenshtein;
+
+/// Returns the `known` name that `typed` misspells, or else the shortest one that it begins or continues. Returns `None`
+/// if no name is close, because a far-fetched suggestion misleads.
+pub fn likely<'a>(typed: &str, known: impl Iterator<Item = &'a str> + Clone) -> Option<&'a str> {
+    let typed = typed.to_lowercase();
+    let distance = |name: &&str| damerau_levenshtein(&typed, name);
+    let misspelt = known.clone().min_by_key(distance).filter(|name| distance(name) <= typed.len() / 4);
+    let overlaps =
+        |name: &&str| name.len().min(typed.len()) >= 4 && (name.starts_with(&typed) || typed.starts_with(name));
+    misspelt.or_else(|| known.filter(overlaps).min_by_key(distance))
+}
