@@ -176,6 +176,8 @@ pub(crate) fn parse(arguments: &[String], env: impl Fn(&str) -> Option<String>) 
             "Version {version}, commit {commit}, built on unknown, release {release}\n"
         )));
     }
+    let urls = given.sql.iter().filter(|sql| sql.starts_with("http://") || sql.starts_with("https://"));
+    given.host.iter().chain(urls).try_for_each(|host| check_host(host))?;
     let has_address = given.host.is_some() || given.port.is_some() || given.scheme.is_some();
     let (scheme, host, port) = match env("RQLITE_HOST") {
         Some(url) if !has_address => parse_url(&url)?,
@@ -207,6 +209,17 @@ pub(crate) fn parse(arguments: &[String], env: impl Fn(&str) -> Option<String>) 
         keep_going: given.keep_going,
         yes: given.yes,
     }))
+}
+
+/// Refuses a URL or a port in the value of `-H`, and shows the right form.
+fn check_host(given: &str) -> Result<(), Error> {
+    let is_url = given.contains("://");
+    if !is_url && given.matches(':').count() != 1 && !given.contains("]:") {
+        return Ok(());
+    }
+    let (scheme, host, port) = parse_url(&if is_url { given.into() } else { format!("//{given}") })?;
+    let scheme = if scheme == SCHEME { "" } else { " -s https" };
+    Err(Error::Arguments(format!("error: name the node like this: rqlite -H {host} -p {port}{scheme}")))
 }
 
 fn is_sql(path: &Path) -> bool {

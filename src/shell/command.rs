@@ -5,10 +5,11 @@ use futures::future::{LocalBoxFuture, ready};
 use crate::error::Error;
 use crate::files::{backup, export, import, restore};
 use crate::operations::{cluster, promote, sysdump};
-use crate::past::{compare, log, named_points, time_travel};
+use crate::past::{compare, log, named_points, time_travel, undo};
 use crate::session::Session;
 use crate::set;
 use crate::statements::sql;
+use rqlite_base::spelling::likely;
 use rqlite_base::sql::Splitter;
 
 /// A dot command.
@@ -53,52 +54,89 @@ macro_rules! command {
     };
 }
 
+/// The commands below their headings in the help text.
 #[rustfmt::skip]
-pub(crate) const COMMANDS: &[Command] = &[
-    command!(".at", "[POINT|now]", "Time travel: query the database at a recovery POINT, such as 14:02; 'now' returns to the present", async time_travel::at),
-    command!(".attest", "", "Compare the whole content of all nodes", async cluster::attest),
-    command!(".backup", "[--verify] FILE", "Write database backup to FILE; --verify checks it", async backup::backup),
-    command!(".blobarray", "[on|off]", "Show setting, or set BLOB data display as byte arrays", set::blob_array),
-    command!(".boot", "FILE", "Boot the node using a SQLite file read from FILE", async restore::boot),
-    command!(".changes", "[on|off]", "Show setting, or set display of last insert ID after writes", set::changes),
-    command!(".compare", "[TABLE,...|--write INDEX]", "Preview .restore: compare with the recovery point of .at, a write or a range as in 57..90 (narrowed by --text, --user or --address), --file FILE or --backup latest", async compare::compare),
-    command!(".consistency", "[none|weak|linearizable|strong]", "Show or set read consistency level", set::consistency),
-    command!(".dump", "[FILE [TABLE,TABLE...]]", "Dump the database in SQL text to FILE, optionally limited to TABLEs", async backup::dump),
-    command!(".exit", "", "Exit this program", exit),
-    command!(".export", "[OPTIONS] FILE TABLE|QUERY", "Write a table or the result of a query to FILE; its extension sets the format", async export::export),
-    command!(".expvar", "", "Show expvar (Go runtime) information for connected node", async cluster::expvar),
-    command!(".extensions", "", "Show loaded SQLite extensions", async cluster::extensions),
-    command!(".forcewrites", "[on|off]", "Show setting, or set all statements to be executed via /db/execute", set::force_writes),
-    command!(".headers", "[on|off]", "Show setting, or set whether results begin with the names of columns", set::headers),
-    command!(".help", "", "Show this message", help),
-    command!(".import", "[OPTIONS] FILE TABLE", "Write the rows of a CSV, JSON or Excel FILE to TABLE", async import::import),
-    command!(".indexes", "[TABLE]", "Show CREATE statements of all indexes, or of those of TABLE", async sql::indexes),
-    command!(".leader", "", "Show the current cluster leader", async cluster::leader),
-    command!(".log", "[OPTIONS] [TEXT]", "Show the latest writes, or those with TEXT; options: --from, --until, --table, --deleted N", async log::log),
-    command!(".mode", "[MODE [TABLE]]", "Show or set output mode for query results; TABLE is for the mode 'insert'", set::mode),
-    command!(".nodes", "[all]", "Show connection status of voting nodes. 'all' to show all nodes", async cluster::nodes),
-    command!(".nullvalue", "[TEXT]", "Show TEXT for NULL, or the mode's default if TEXT is omitted", set::null_value),
-    command!(".once", "FILE", "Send only the next result to FILE, or to a program: |PROGRAM", set::once),
-    command!(".output", "FILE", "Send output to FILE, or stdout if FILE is omitted", set::output),
-    command!(".point", "[NAME|--remove NAME]", "Name the present state as a recovery point that stays, list such names, or remove one", async named_points::point),
-    command!(".print", "[TEXT]", "Print TEXT", set::print),
-    command!(".promote", "", "Make this cluster the one that recoveries take, and set other clusters in its store aside", async promote::promote),
-    command!(".quit", "", "Exit this program", exit),
-    command!(".read", "FILE", "Read and execute SQL statements from FILE", @Action::Read),
-    command!(".ready", "", "Show ready status for connected node", async cluster::ready),
-    command!(".reap", "", "Request a snapshot reap on connected node", async cluster::reap),
-    command!(".remove", "NODEID", "Remove node NODEID from the cluster", async cluster::remove),
-    command!(".restore", "FILE|[TABLE,...]|--write INDEX", "Load an SQLite file or SQL dump; or undo the changes that .compare shows, also --partial or --beside NAME", async restore::restore),
-    command!(".schema", "[TABLE]", "Show CREATE statements of all tables, or of TABLE", async sql::schema),
-    command!(".separator", "[SEPARATOR]", "Set the field separator for .import; it is detected if omitted", import::set_separator),
-    command!(".show", "", "Show the current values for various settings", set::show),
-    command!(".snapshot", "[TRAILINGLOGS]", "Request a Raft snapshot and log truncation on connected node", async cluster::snapshot),
-    command!(".status", "", "Show status and diagnostic information for connected node", async cluster::status),
-    command!(".stepdown", "[NODEID]", "Instruct the leader to stepdown, optionally specifying new Leader node", async cluster::stepdown),
-    command!(".sysdump", "FILE", "Dump system diagnostics to FILE", async sysdump::sysdump),
-    command!(".tables", "[PATTERN]", "List names of tables and views, or of those that are LIKE PATTERN", async sql::tables),
-    command!(".timer", "[on|off]", "Show setting, or set query timings on or off", set::timer),
-    command!(".width", "[N...]", "Set widths of columns; 0 is the width of the values", set::widths),
+const GROUPS: &[(&str, &[Command])] = &[
+    ("Look at the database", &[
+        command!(".tables", "[PATTERN]", "List names of tables and views, or of those that are LIKE PATTERN", async sql::tables),
+        command!(".schema", "[TABLE]", "Show CREATE statements of all tables, or of TABLE", async sql::schema),
+        command!(".indexes", "[TABLE]", "Show CREATE statements of all indexes, or of those of TABLE", async sql::indexes),
+    ]),
+    ("Undo and time travel", &[
+        command!(".undo", "[INDEX]", "Undo the last write, or the one that .log shows with INDEX, after a preview", async undo::undo),
+        command!(".log", "[OPTIONS] [TEXT]", "Show the latest writes, or those with TEXT; options: --from, --until, --table, --deleted N", async log::log),
+        command!(".at", "[POINT|now]", "Time travel: query the database at a recovery POINT, such as 14:02; 'now' returns to the present", async time_travel::at),
+        command!(".compare", "[TABLE,...|--write INDEX]", "Preview .restore: compare with the recovery point of .at, a write or a range as in 57..90 (narrowed by --text, --user or --address), --file FILE or --backup latest", async compare::compare),
+        command!(".point", "[NAME|--remove NAME]", "Name the present state as a recovery point that stays, list such names, or remove one", async named_points::point),
+    ]),
+    ("Back up, restore, import and export", &[
+        command!(".backup", "[--verify] FILE", "Write database backup to FILE; --verify checks it", async backup::backup),
+        command!(".dump", "[FILE [TABLE,TABLE...]]", "Dump the database in SQL text to FILE, optionally limited to TABLEs", async backup::dump),
+        command!(".restore", "FILE|[TABLE,...]|--write INDEX", "Load an SQLite file or SQL dump; or undo the changes that .compare shows, also --partial or --beside NAME", async restore::restore),
+        command!(".boot", "FILE", "Boot the node using a SQLite file read from FILE", async restore::boot),
+        command!(".import", "[OPTIONS] FILE TABLE", "Write the rows of a CSV, JSON or Excel FILE to TABLE", async import::import),
+        command!(".separator", "[SEPARATOR]", "Set the field separator for .import; it is detected if omitted", import::set_separator),
+        command!(".export", "[OPTIONS] FILE TABLE|QUERY", "Write a table or the result of a query to FILE; its extension sets the format", async export::export),
+        command!(".read", "FILE", "Read and execute SQL statements from FILE", @Action::Read),
+    ]),
+    ("Output", &[
+        command!(".mode", "[MODE [TABLE]]", "Show or set output mode for query results; TABLE is for the mode 'insert'", set::mode),
+        command!(".headers", "[on|off]", "Show setting, or set whether results begin with the names of columns", set::headers),
+        command!(".nullvalue", "[TEXT]", "Show TEXT for NULL, or the mode's default if TEXT is omitted", set::null_value),
+        command!(".width", "[N...]", "Set widths of columns; 0 is the width of the values", set::widths),
+        command!(".blobarray", "[on|off]", "Show setting, or set BLOB data display as byte arrays", set::blob_array),
+        command!(".changes", "[on|off]", "Show setting, or set display of last insert ID after writes", set::changes),
+        command!(".timer", "[on|off]", "Show setting, or set query timings on or off", set::timer),
+        command!(".output", "FILE", "Send output to FILE, or stdout if FILE is omitted", set::output),
+        command!(".once", "FILE", "Send only the next result to FILE, or to a program: |PROGRAM", set::once),
+        command!(".print", "[TEXT]", "Print TEXT", set::print),
+    ]),
+    ("Cluster", &[
+        command!(".nodes", "[all]", "Show connection status of voting nodes. 'all' to show all nodes", async cluster::nodes),
+        command!(".leader", "", "Show the current cluster leader", async cluster::leader),
+        command!(".ready", "", "Show ready status for connected node", async cluster::ready),
+        command!(".status", "", "Show status and diagnostic information for connected node", async cluster::status),
+        command!(".stepdown", "[NODEID]", "Instruct the leader to stepdown, optionally specifying new Leader node", async cluster::stepdown),
+        command!(".remove", "NODEID", "Remove node NODEID from the cluster", async cluster::remove),
+        command!(".attest", "", "Compare the whole content of all nodes", async cluster::attest),
+        command!(".promote", "", "Make this cluster the one that recoveries take, and set other clusters in its store aside", async promote::promote),
+        command!(".snapshot", "[TRAILINGLOGS]", "Request a Raft snapshot and log truncation on connected node", async cluster::snapshot),
+        command!(".reap", "", "Request a snapshot reap on connected node", async cluster::reap),
+        command!(".extensions", "", "Show loaded SQLite extensions", async cluster::extensions),
+        command!(".expvar", "", "Show expvar (Go runtime) information for connected node", async cluster::expvar),
+        command!(".sysdump", "FILE", "Dump system diagnostics to FILE", async sysdump::sysdump),
+    ]),
+    ("This session", &[
+        command!(".consistency", "[none|weak|linearizable|strong]", "Show or set read consistency level", set::consistency),
+        command!(".forcewrites", "[on|off]", "Show setting, or set all statements to be executed via /db/execute", set::force_writes),
+        command!(".show", "", "Show the current values for various settings", set::show),
+        command!(".help", "[COMMAND]", "Show this message, or explain one COMMAND", help),
+        command!(".exit", "", "Exit this program", exit),
+        command!(".quit", "", "Exit this program", exit),
+    ]),
+];
+
+pub(crate) fn all() -> impl Iterator<Item = &'static Command> + Clone {
+    GROUPS.iter().flat_map(|(_, commands)| *commands)
+}
+
+/// What `.help COMMAND` adds to the command's description.
+const EXAMPLES: &[(&str, &str)] = &[
+    (".undo", "the last write of any client, which may itself be an undo"),
+    (".undo 57", "write 57; later writes stay"),
+    (".undo 57..90 --user ada", "Ada's writes in this range"),
+    (".undo 57 --partial", "also if some of its rows have changed again; those stay"),
+    (".log delete from orders", "the writes with this text"),
+    (".log --from 1h --deleted 100", "those of the last hour that have deleted 100 rows or more"),
+    (".at 10m", "queries see the database as it was ten minutes ago"),
+    (".compare --at 14:02 orders", "what has changed in this table since then"),
+    (".point before-migration", "a name for .at and for the flag -at of rqlited"),
+    (".restore shop.sqlite", "replaces the whole database"),
+    (".restore --at 14:02 orders", "puts this table back as it was"),
+    (".restore --at 14:02 orders --beside old_orders", "makes a second table instead"),
+    (".import prices.csv prices", "creates the table if it doesn't exist"),
+    (".export paid.csv SELECT * FROM orders WHERE paid", "writes this result as CSV"),
+    (".mode csv", "other modes include box, column, json, line, list and markdown"),
 ];
 
 /// sqlite3's other names for our commands.
@@ -134,6 +172,8 @@ const EQUIVALENTS: &[(&str, &str)] = &[
     (".fullschema", ".schema"),
     (".load", "the flag -extensions-path of rqlited"),
     (".open", ".restore FILE, or the flags -H and -p of rqlite"),
+    (".revert", ".undo"),
+    (".rollback", "ROLLBACK in a transaction, and .undo after its end"),
     (".save", ".backup"),
     (".stats", ".timer on"),
     (".version", "the flag -v of rqlite, and .status build"),
@@ -152,10 +192,9 @@ pub(crate) fn unknown(word: &str) -> String {
     }
     // sqlite3 accepts a prefix of a command's name. This shell only suggests the command, because a mistyped prefix
     // could remove a node.
-    let candidates: Vec<&str> = COMMANDS.iter().map(|it| it.name).filter(|name| name.starts_with(word)).collect();
-    match candidates[..] {
-        [name] => format!("unknown command {word}; did you mean {name}?"),
-        _ => format!("unknown command {word}; .help lists all commands"),
+    match likely(word, all().map(|command| command.name)) {
+        Some(name) => format!("unknown command {word}; did you mean {name}?"),
+        None => format!("unknown command {word}; .help lists all commands"),
     }
 }
 
@@ -185,30 +224,45 @@ fn parse_first(line: &str) -> Line<'_> {
     }
     let name = if name == "help" { ".help" } else { &name };
     let name = ALIASES.iter().find(|(alias, _)| *alias == name).map_or(name, |(_, name)| *name);
-    match COMMANDS.iter().find(|command| command.name == name) {
+    match all().find(|command| command.name == name) {
         Some(command) => Line::Command(command, argument),
         None if word.starts_with(['.', '\\']) => Line::Unknown(word),
         None => Line::Sql,
     }
 }
 
-fn help(session: &mut Session, _argument: Option<&str>) -> Result<(), Error> {
-    session.print(&help_text(session.screen().map(|(width, _)| width)))
+fn help(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+    let Some(name) = argument else { return session.print(&help_text(session.screen().map(|(width, _)| width))) };
+    let name = format!(".{}", name.trim().trim_start_matches('.').to_lowercase());
+    let command = all().find(|command| command.name == name).ok_or_else(|| Error::Usage(unknown(&name)))?;
+    let mut text = format!("{}\n  {}\n", usage(command), command.help);
+    for (example, meaning) in EXAMPLES.iter().filter(|(example, _)| example.split(' ').next() == Some(command.name)) {
+        text += &format!("\n  {example}\n    {meaning}\n");
+    }
+    session.print(&text)
+}
+
+fn usage(command: &Command) -> String {
+    format!("{} {}", command.name, command.arguments).trim_end().into()
+}
+
+fn help_text(screen: Option<usize>) -> String {
+    let groups = GROUPS.iter().map(|(heading, commands)| format!("{heading}:\n{}", describe(commands, screen)));
+    groups.collect::<Vec<_>>().join("\n")
 }
 
 /// Returns a line for each command. On a `screen` that is too narrow for that, the descriptions are wrapped between
 /// words.
-fn help_text(screen: Option<usize>) -> String {
+fn describe(commands: &[Command], screen: Option<usize>) -> String {
     /// The column at which wrapped descriptions begin. If a command's usage is longer, its description begins on the
     /// next line.
     const INDENT: usize = 24;
 
-    let usages: Vec<String> =
-        COMMANDS.iter().map(|it| format!("{} {}", it.name, it.arguments).trim_end().into()).collect();
-    let width = usages.iter().map(String::len).max().unwrap_or(0);
-    let longest = width + 2 + COMMANDS.iter().map(|command| command.help.len()).max().unwrap_or(0);
+    let width = all().map(|command| usage(command).len()).max().unwrap_or(0);
+    let longest = width + 2 + all().map(|command| command.help.len()).max().unwrap_or(0);
     let mut text = String::new();
-    for (command, usage) in COMMANDS.iter().zip(usages) {
+    for command in commands {
+        let usage = usage(command);
         let Some(screen) = screen.filter(|screen| *screen < longest) else {
             text += &format!("{usage:width$}  {}\n", command.help);
             continue;
@@ -273,6 +327,7 @@ mod tests {
         check(".save", "unknown command .save; here it is .backup");
         check("\\d", "unknown command \\d; here it is .tables and .schema TABLE");
         check(".sch", "unknown command .sch; did you mean .schema?");
+        check(".udno", "unknown command .udno; did you mean .undo?");
         check(".re", "unknown command .re; .help lists all commands");
 
         #[track_caller]

@@ -122,7 +122,7 @@ async fn read(session: &mut Session, argument: Option<&str>) -> Result<(), Error
         return Err(Error::Usage(format!("{name} reads itself, or .read is nested more than {FILES_MAX} deep")));
     }
     if lines.fill_buf().map_err(Error::Input)?.is_empty() {
-        eprintln!("{name} is empty");
+        notice!("{name} is empty");
     }
     session.sources.push(ScriptSource::file(name));
     let ran = async {

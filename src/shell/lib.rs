@@ -16,6 +16,13 @@
 // The shell isn't part of a node, so it may use clocks, files and sockets directly.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
+/// Prints a line on standard error. Unlike `eprintln!`, it doesn't panic if that is a closed pipe.
+macro_rules! notice {
+    ($($argument:tt)*) => {
+        drop(std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("{}\n", format_args!($($argument)*))))
+    };
+}
+
 mod args;
 mod command;
 mod connection;
@@ -63,7 +70,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
             return if printed.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
         }
         Err(error) => {
-            eprintln!("{error}");
+            notice!("{error}");
             return ExitCode::FAILURE;
         }
     };
@@ -104,7 +111,7 @@ pub fn main(arguments: &[String]) -> ExitCode {
 }
 
 fn fail(error: impl std::fmt::Display) -> ExitCode {
-    eprintln!("ERR! {error}");
+    notice!("ERR! {error}");
     ExitCode::FAILURE
 }
 

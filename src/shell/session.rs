@@ -117,7 +117,7 @@ impl Session {
     /// Warns that a copy of the database lacks the changes of the open transaction.
     pub(crate) fn warn_in_transaction(&self) {
         if self.script.stage().is_some_and(|stage| stage != Stage::Aborted) {
-            eprintln!("The copy lacks the changes of the open transaction, which isn't committed yet.");
+            notice!("The copy lacks the changes of the open transaction, which isn't committed yet.");
         }
     }
 
@@ -139,11 +139,13 @@ impl Session {
         let is_terminal = io::stderr().is_terminal();
         let safe = |text: String| if is_terminal { escape::screen(&text).into_owned() } else { text };
         match error {
-            Error::Output(error) if error.kind() == io::ErrorKind::BrokenPipe => return Err(Error::Output(error)),
-            Error::Sql(text) | Error::Request(text) => eprintln!("Error: {}", safe(format!("{position}{text}"))),
+            Error::Output(error) | Error::File { source: error, .. } if error.kind() == io::ErrorKind::BrokenPipe => {
+                return Err(Error::Output(error));
+            }
+            Error::Sql(text) | Error::Request(text) => notice!("Error: {}", safe(format!("{position}{text}"))),
             error => {
                 let text = safe(format!("{position}{error}"));
-                eprintln!("{} {text}", console::style("ERR!").red().for_stderr());
+                notice!("{} {text}", console::style("ERR!").red().for_stderr());
             }
         }
         Ok(())
@@ -169,7 +171,7 @@ impl Session {
         let mut measure = Measure::new(&settings);
         self.parse(spool, &mut measure)?;
         if measure.is_converted() && !std::mem::replace(&mut self.has_warned_of_conversion, true) {
-            eprintln!("Dates and booleans may differ from what is stored: this node can only send them converted.");
+            notice!("Dates and booleans may differ from what is stored: this node can only send them converted.");
         }
         let width = self.screen().map(|(width, _)| width);
         self.write(measure.lines(width), |out| spool.parse(&mut Writer::new(out, width, measure).of(statements)))

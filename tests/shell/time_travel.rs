@@ -138,3 +138,19 @@ fn an_older_node_has_no_time_travel() {
     let ran = run(tempfile::tempdir().unwrap().path(), stub.address, &[], ".at 10m\n.at");
     assert_eq!(ran.stdout, "ERR! line 1: this node is too old for time-travel queries\nnow\n");
 }
+
+#[test]
+fn undo_takes_the_last_write_that_has_not_failed() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::start_with(&[]);
+    let shell = |lines: &str| run(directory.path(), node.address, &[], lines).stdout;
+    assert!(shell(".undo").contains("no recent write"));
+    shell(
+        "CREATE TABLE t(a NOT NULL)\nINSERT INTO t VALUES (7)\nDELETE FROM t WHERE a = 7\nINSERT INTO t VALUES (NULL)",
+    );
+    let printed = shell(".undo\n.mode list\nSELECT a FROM t");
+    assert!(printed.contains("DELETE FROM t") && printed.ends_with("a\n7\n"), "{printed}");
+    let write = printed.split("--write ").nth(1).unwrap().lines().next().unwrap();
+    assert!(shell(&format!(".undo {write}\n.mode list\nSELECT count(*) FROM t")).ends_with("\n0\n"));
+    assert!(shell(".help undo").starts_with(".undo [INDEX]\n"));
+}

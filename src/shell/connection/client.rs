@@ -248,7 +248,7 @@ impl Client {
                 Err(Error::Unreachable(_)) if self.hosts.len() > 1 => {
                     let now = chrono::Local::now().format("%Y/%m/%d %H:%M:%S");
                     let host = self.host();
-                    eprintln!("[client] {now} host '{host}' is unavailable, retrying with the next available host");
+                    notice!("[client] {now} host '{host}' is unavailable, retrying with the next available host");
                     self.current = (self.current + 1) % self.hosts.len();
                 }
                 outcome => return outcome,

@@ -81,7 +81,7 @@ pub(crate) async fn dump(session: &mut Session, argument: Option<&str>) -> Resul
     // In sqlite3, the argument of `.dump` is a table and not a file, so the user may have meant that.
     let is_bare = session.behaviour.is_interactive && tables.is_empty() && !name.contains(['.', '/']);
     if is_bare && existing_tables(session, vec![name.clone()]).await.is_ok() {
-        eprintln!("{name} is also a table; .dump - {name} prints it.");
+        notice!("{name} is also a table; .dump - {name} prints it.");
     }
     Ok(())
 }

@@ -95,12 +95,12 @@ pub(crate) async fn export(session: &mut Session, argument: Option<&str>) -> Res
     };
     if export.has_blobs {
         let notation = if options.has_hex { "hex" } else { "base64" };
-        eprintln!(
+        notice!(
             "Warning: BLOBs are written as {notation}, and come back only into a BLOB column. A .sql file keeps them"
         );
     }
     if export.has_lost_bytes {
-        eprintln!("Warning: texts that aren't UTF-8 are changed. A .sql file keeps them");
+        notice!("Warning: texts that aren't UTF-8 are changed. A .sql file keeps them");
     }
     out.flush()?;
     out.into_inner().map_err(|error| error.into_error())?.finish()?;
@@ -220,7 +220,7 @@ impl Export<'_> {
         }
         if let Some(&at) = found {
             let name = escape::line(&columns.names[at]);
-            eprintln!(
+            notice!(
                 "Warning: the BLOB column {name} has other values too, which an import may decode. A .sql file keeps them"
             );
         }

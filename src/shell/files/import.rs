@@ -131,7 +131,7 @@ fn report(name: &str, table: &Table<File>) {
 
 /// Prints a message that may contain values from the file. On a terminal, control characters are escaped.
 fn eprint_escaped(text: &str) {
-    eprintln!("{}", if std::io::stderr().is_terminal() { escape::screen(text) } else { text.into() });
+    notice!("{}", if std::io::stderr().is_terminal() { escape::screen(text) } else { text.into() });
 }
 
 /// Returns how many rows were written.

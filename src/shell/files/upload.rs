@@ -90,6 +90,6 @@ pub(crate) fn place(name: &str, lines: Option<&str>) -> String {
 /// Prints the node's warnings about a file, such as which indexes it has rebuilt.
 pub(crate) fn warn(warnings: &[String]) {
     for warning in warnings {
-        eprintln!("Warning: {}", rqlite_base::escape::line(warning));
+        notice!("Warning: {}", rqlite_base::escape::line(warning));
     }
 }

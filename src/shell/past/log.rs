@@ -20,7 +20,13 @@ const OPTIONS: [&str; 7] = ["from", "until", "table", "changed", "deleted", "use
 
 /// Shows the latest writes that match the options and the text. The newest one comes last, right above the prompt.
 pub(crate) async fn log(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    let filters = parameters(argument.unwrap_or_default())?;
+    let writes = latest(session, &parameters(argument.unwrap_or_default())?).await?;
+    let shown = writes.iter().rev().map(describe).collect::<String>();
+    session.print(if shown.is_empty() { "nothing found\n" } else { &shown })
+}
+
+/// Returns the latest writes, the newest first. `filters` is a part of the query string.
+pub(super) async fn latest(session: &mut Session, filters: &str) -> Result<Vec<Value>, Error> {
     let mut writes = Vec::new();
     let mut next = Some(String::new());
     // The node searches for a few seconds per request, and then returns a cursor.
@@ -32,8 +38,7 @@ pub(crate) async fn log(session: &mut Session, argument: Option<&str>) -> Result
         writes.extend_from_slice(found);
         next = response["next"].as_str().map(|next| format!("&next={}", query_string::escape(next)));
     }
-    let shown = writes.iter().rev().map(describe).collect::<String>();
-    session.print(if shown.is_empty() { "nothing found\n" } else { &shown })
+    Ok(writes)
 }
 
 /// Returns what an argument adds to the query string. Options may stand before the text and after it.
@@ -77,11 +82,15 @@ fn local(time: &str) -> String {
     local.map_or_else(|_| time.into(), |time| time.to_rfc3339_opts(SecondsFormat::Millis, true))
 }
 
+/// Returns the number that `.undo` takes. That of an earlier timeline includes its name.
+pub(super) fn number(write: &Value) -> String {
+    write["write"].as_str().map_or_else(|| write["index"].to_string(), String::from)
+}
+
 /// Returns a line about the write, and one for each statement.
-fn describe(write: &Value) -> String {
+pub(super) fn describe(write: &Value) -> String {
     let text = |key: &str| write[key].as_str().unwrap_or_default();
-    // `.restore --write` takes the number. That of an earlier timeline includes its name.
-    let number = write["write"].as_str().map_or_else(|| write["index"].to_string(), String::from);
+    let number = number(write);
     let mut lines = format!("write {number}  {}  {}", local(text("time")), text("kind"));
     if !text("undone").is_empty() {
         // The tables follow below.
@@ -114,7 +123,7 @@ fn describe(write: &Value) -> String {
             Value::Null => String::new(),
             parameters => format!("  {parameters}"),
         };
-        let sql = statement["sql"].as_str().unwrap_or_default();
+        let sql = statement["sql"].as_str().unwrap_or_default().trim_end_matches("\n;");
         let request = statement["request"].as_u64().map_or(String::new(), |request| format!("{number}.{request}: "));
         lines += &format!("    {request}{}\n", escape::line(&format!("{sql}{parameters}")));
     }

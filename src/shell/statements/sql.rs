@@ -37,7 +37,7 @@ pub(crate) async fn run(session: &mut Session, runnable: Runnable) -> Result<(),
             (vec![statement], false)
         }
         Runnable::Discarded(count) => {
-            eprintln!("The node has not seen what came before ROLLBACK (statements: {count}).");
+            notice!("The node has not seen what came before ROLLBACK (statements: {count}).");
             return Ok(());
         }
         Runnable::Read(statement, buffered) => {
@@ -45,7 +45,7 @@ pub(crate) async fn run(session: &mut Session, runnable: Runnable) -> Result<(),
                 return transaction::run_and_show(session, &statement).await;
             }
             if buffered > 0 {
-                eprintln!("This doesn't show the changes of the transaction: they happen at COMMIT.");
+                notice!("This doesn't show the changes of the transaction: they happen at COMMIT.");
             }
             (vec![statement], false)
         }
@@ -168,7 +168,7 @@ pub(crate) async fn end_source(session: &mut Session) -> Result<(), Error> {
     if session.sources.pop().is_some_and(|source| source.had_foreign_keys) {
         let body = r#"["PRAGMA foreign_keys=ON"]"#;
         accepted(session.client.send(Request::post("db/execute").body(body)).await?).await?.collect().await?;
-        eprintln!("Foreign keys are enforced again, as before the script.");
+        notice!("Foreign keys are enforced again, as before the script.");
     }
     Ok(())
 }

@@ -7,7 +7,7 @@ use rustyline::completion::{Completer, Pair};
 use tokio::runtime::Handle;
 use tokio::task::block_in_place;
 
-use crate::command::COMMANDS;
+use crate::command;
 use crate::connection::client::{Client, Request};
 use crate::connection::query_string::escape;
 use crate::connection::results::{Names, Spool};
@@ -66,10 +66,10 @@ impl Completer for Completion {
         let before = &line[..at];
         if before.starts_with('.') {
             let Some((name, argument)) = before.split_once(' ') else {
-                let names = COMMANDS.iter().map(|it| it.name.to_string());
+                let names = command::all().map(|it| it.name.to_string());
                 return Ok((0, pairs(names.filter(|it| it.starts_with(before)))));
             };
-            let takes = |what| COMMANDS.iter().any(|it| it.name == name && it.arguments.contains(what));
+            let takes = |what| command::all().any(|it| it.name == name && it.arguments.contains(what));
             let (start, word) = last_word(argument);
             if takes("FILE") && (start == 0 || !takes("TABLE") || argument[..start].trim_end() == "--file") {
                 return Ok((name.len() + 1 + start, files(&word)));

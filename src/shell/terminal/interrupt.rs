@@ -53,7 +53,7 @@ impl InterruptNotice {
 impl Drop for InterruptNotice {
     fn drop(&mut self) {
         if let Some(outcome) = self.0 {
-            eprintln!("interrupted; {outcome}");
+            notice!("interrupted; {outcome}");
         }
     }
 }
