@@ -41,6 +41,9 @@ read_flags() {
             raft-addr) RAFT_ADDR=$value ;;
             raft-adv-addr) RAFT_ADV_ADDR=$value ;;
             node-id) NODE_ID=$value ;;
+            backup | auto-backup | auto-restore) BACKUP= ;;
+            # These run no node, and take no data directory.
+            auto-backup-test | drill | history | prune | restore-from) is_task=yes ;;
         esac
     done
 }
@@ -53,7 +56,7 @@ advertised() {
     esac
 }
 
-has_directory=
+has_directory= is_task=
 read_flags "$@"
 directory=${DATA_DIR:-/rqlite/file/data}
 http=${HTTP_ADDR:-0.0.0.0:4001}
@@ -79,9 +82,12 @@ for key in $(echo "${SQLITE_EXTENSIONS-}" | tr , ' '); do
     fi
 done
 
+[ -z "$is_task" ] || exec rqlited ${extensions:+"-extensions-path=$extensions"} "$@"
+
 [ -n "$has_directory" ] || set -- "$@" "$directory"
 [ -z "${NODE_ID-}" ] || set -- "-node-id=$NODE_ID" "$@"
 [ -z "$extensions" ] || set -- "-extensions-path=$extensions" "$@"
+[ -z "${BACKUP-}" ] || set -- "-backup=$BACKUP" "$@"
 if [ -n "${ENABLE_FK-}" ]; then
     case $ENABLE_FK in
         0 | [Ff]* | [Nn]* | [Oo][Ff]*)

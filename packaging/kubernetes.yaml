@@ -1,8 +1,17 @@
-# A cluster of three nodes: `kubectl apply -f packaging/kubernetes.yaml`. Clients use http://rqlite:4001. Set `image` to
-# where you have pushed the image that Containerfile describes.
+# Three nodes with users and backups. Set `image` to where you have pushed the image that Containerfile describes. Write users.json
+# with passwords of your own; its last entry lets the probes in:
 #
-# There are no users. Instead, only pods with the label `rqlite-client: "true"` can reach the HTTP port. Before you open it to others, read
-# docs/guide/security.md.
+#   [{"username": "admin", "password": "PASSWORD1", "perms": ["all"]},
+#    {"username": "app", "password": "PASSWORD2", "perms": ["query", "execute", "status"]},
+#    {"username": "*", "perms": ["ready"]}]
+#
+#   kubectl create secret generic rqlite-users --from-file=users.json
+#   kubectl create secret generic rqlite-backup --from-literal=BACKUP=s3://bucket/shop --from-literal=AWS_REGION=... \
+#       --from-literal=AWS_ACCESS_KEY_ID=... --from-literal=AWS_SECRET_ACCESS_KEY=...
+#   kubectl apply -f packaging/kubernetes.yaml
+#
+# The same commands recover the database if the volumes are lost. Clients use http://rqlite:4001. There is no TLS, so only pods with the
+# label `rqlite-client: "true"` can reach that port. Before you open it to others, read docs/guide/security.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -70,6 +79,11 @@ spec:
             - -bootstrap-expect=3
             - -join-attempts=120
             - -join-interval=1s
+            - -auth=/etc/rqlite/users.json
+            - -join-as=admin
+          envFrom:
+            - secretRef:
+                name: rqlite-backup
           env:
             - name: NODE_ID
               valueFrom:
@@ -92,6 +106,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 1000000
+          # There is no liveness probe: a node ends by itself if it can't go on, and no restart mends a lost quorum.
           readinessProbe:
             httpGet:
               path: /readyz
@@ -100,6 +115,13 @@ spec:
           volumeMounts:
             - name: data
               mountPath: /rqlite/file
+            - name: users
+              mountPath: /etc/rqlite
+              readOnly: true
+      volumes:
+        - name: users
+          secret:
+            secretName: rqlite-users
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Installs, starts, upgrades and removes a Debian package in a copy of this system, which runs its own systemd. It
-# changes nothing here. It needs root, systemd and overlayfs.
+# Installs, starts, upgrades and removes a Debian package in a copy of this system, which runs its own systemd, and follows
+# the recipe in /etc/default/rqlited. It changes nothing here. It needs root, systemd and overlayfs.
 #
 #   packaging/debian/try.sh OLDER.deb NEWER.deb
 set -euo pipefail
@@ -12,12 +12,45 @@ copy=$(mktemp -d)
 trap 'rm -rf "$copy"' EXIT
 older=$(realpath "$1") newer=$(realpath "$2")
 
+# Forms a cluster by the recipe, loses all its disks, and recovers it. Three copies of the service stand for three machines, each of
+# which has run with the package's own flags first.
+recipe() {
+    systemctl stop rqlited
+    install -d -o rqlite /srv/backups
+    install -D -m 640 -g rqlite /dev/null /etc/rqlite/users.json
+    sed -n '/"username"/s/^#//p' /etc/default/rqlited > /etc/rqlite/users.json
+    for n in 1 2 3; do
+        ip addr add "10.0.0.$n/32" dev lo
+        systemctl cat rqlited | sed "s|/etc/default/rqlited|&$n|; s|/var/lib/rqlite/data|&$n|" > "/etc/systemd/system/node$n.service"
+    done
+    systemctl daemon-reload
+    for day in first disaster; do
+        for n in 1 2 3; do
+            cp /etc/default/rqlited "/etc/default/rqlited$n"
+            systemctl start "node$n"
+            is_ready
+            sed -i "/^#RQLITED/{s/^#//; s/id=1/id=$n/; s/addr=10.0.0.1/addr=10.0.0.$n/g; s|s3://bucket/shop|/srv/backups|}" "/etc/default/rqlited$n"
+            systemctl restart "node$n"
+        done
+        for n in 1 2 3; do curl -sf --retry 60 --retry-all-errors --retry-delay 1 "10.0.0.$n:4001/readyz?sync"; done
+        [ $day = disaster ] || rqlite -H 10.0.0.1 -u app:PASSWORD2 "CREATE TABLE t AS SELECT 'saved' AS v"
+        test "$(rqlite -H 10.0.0.3 -u app:PASSWORD2 '.mode csv' '.headers off' 'SELECT v FROM t')" = saved
+        curl -sf -u admin:PASSWORD1 -X POST 10.0.0.2:4001/auto-backup
+        systemctl kill -s KILL node1 node2 node3
+        systemctl stop node1 node2 node3
+        rm -r /var/lib/rqlite/data[123]
+    done
+    systemctl start rqlited
+}
+
 # What an administrator does.
 steps() {
     set -ex
     export DEBIAN_FRONTEND=noninteractive
     is_ready() { curl -sf --retry 60 --retry-connrefused --retry-delay 1 localhost:4001/readyz; }
     dpkg -i /older.deb
+    is_ready
+    recipe
     is_ready
     test "$(ps -o user= -C rqlited)" = rqlite
     rqlite 'CREATE TABLE t(v)' "INSERT INTO t VALUES ('kept')"
@@ -57,7 +90,7 @@ boot() {
     rm -f usr/sbin/policy-rc.d
     cp "$older" older.deb
     cp "$newer" newer.deb
-    printf '#!/usr/bin/env bash\n%s\nsteps\n' "$(declare -f steps)" > try
+    printf '#!/usr/bin/env bash\n%s\nsteps\n' "$(declare -f recipe steps)" > try
     chmod +x try
     cat > etc/systemd/system/try.service << END
 [Unit]
@@ -80,7 +113,7 @@ END
 
 touch "$copy/result"
 export copy older newer
-export -f steps boot
+export -f recipe steps boot
 timeout -s KILL 300 unshare --mount --pid --net --ipc --uts --cgroup --fork --kill-child bash -c boot || true
 cat "$copy/result"
 grep -qx 'all steps succeeded' "$copy/result"

@@ -13,6 +13,28 @@ use crate::packaging::{read, text};
 /// The last number of the first node's address.
 const FIRST: u8 = 11;
 
+/// The application's user in our files. Nodes without users ignore it.
+const APP: &str = "app:PASSWORD2";
+
+/// A directory that all containers of a network share.
+const BACKUPS: &str = "/rqlite/backups";
+
+fn mount_users(network: &Network, container: &str, users: &str) {
+    let directory = network.files(container).join("etc/rqlite");
+    fs::create_dir(&directory).unwrap();
+    fs::write(directory.join("users.json"), users).unwrap();
+    fs::create_dir(network.files(container).join(&BACKUPS[1..])).unwrap();
+}
+
+fn back_up(network: &Network) {
+    let url = |path| format!("http://{}:4001{path}", Network::address(FIRST));
+    let write = r#"["CREATE TABLE saved(v)"]"#;
+    assert_eq!(network.curl(&[&url("/db/execute"), "-d", write]).0, 401);
+    assert_eq!(network.curl(&[&url("/db/execute"), "-u", APP, "-d", write]).0, 200);
+    let (status, body) = network.curl(&[&url("/auto-backup"), "-m", "60", "-u", "admin:PASSWORD1", "-d", ""]);
+    assert_eq!(status, 200, "{body}");
+}
+
 /// What a Compose file says about a service.
 struct Service<'a> {
     name: &'a str,
@@ -131,7 +153,8 @@ impl Set<'_> {
         let url = format!("http://{}:4001/db/execute", Network::address(FIRST));
         for end in ["", ".default", ".default.svc", ".default.svc.cluster.local"] {
             let host = format!("Host: {}{end}:4001", self.service);
-            let (status, body) = network.curl(&[&url, "-H", &host, "-d", r#"["CREATE TABLE IF NOT EXISTS t(v)"]"#]);
+            let (status, body) =
+                network.curl(&[&url, "-u", APP, "-H", &host, "-d", r#"["CREATE TABLE IF NOT EXISTS t(v)"]"#]);
             assert_eq!((status, body.as_str()), (200, r#"{"results":[{}]}"#), "{host}");
         }
     }
@@ -139,7 +162,7 @@ impl Set<'_> {
 
 /// Returns the ids and the Raft addresses of all members that can be reached.
 fn members(network: &Network) -> Vec<(String, String)> {
-    let (_, body) = network.curl(&[&format!("http://{}:4001/nodes", Network::address(FIRST))]);
+    let (_, body) = network.curl(&["-u", APP, &format!("http://{}:4001/nodes", Network::address(FIRST))]);
     let members: Value = serde_json::from_str(&body).unwrap_or_default();
     let members = members.as_object().into_iter().flatten().filter(|(_, member)| member["reachable"] == true);
     members.map(|(id, member)| (id.clone(), text(&member["addr"]))).collect()
@@ -260,11 +283,17 @@ fn our_compose_file_forms_a_cluster() {
         Service {
             name,
             hostname: name,
-            environment: environment.map(|(name, value)| (name.clone(), text(value))).collect(),
+            environment: environment
+                .filter_map(|(name, value)| Some((name.clone(), value.as_str()?.replace("${BACKUP:?}", BACKUPS))))
+                .collect(),
             command: service["command"].as_array().unwrap().iter().map(text).collect(),
         }
     });
     let network = composed(&services);
+    let users = text(&compose["configs"]["users"]["content"])
+        .replace("${ADMIN_PASSWORD:?}", "PASSWORD1")
+        .replace("${APP_PASSWORD:?}", "PASSWORD2");
+    names.iter().for_each(|name| mount_users(&network, name, &users));
     let mut containers = [0, 1, 2].map(|n| network.run(&services[n].container(FIRST + n as u8)));
     containers
         .iter_mut()
@@ -276,6 +305,7 @@ fn our_compose_file_forms_a_cluster() {
     let check = text(&compose["services"]["node1"]["healthcheck"]["test"][1]);
     let (is_healthy, printed) = network.exec(&containers[0], &["sh", "-c", &check]);
     assert!(is_healthy, "{printed}");
+    back_up(&network);
 }
 
 #[test]
@@ -293,7 +323,18 @@ fn our_manifests_form_a_cluster() {
         service: "rqlite",
         internal: set["spec"]["serviceName"].as_str().unwrap(),
         command: image(&container["args"].as_array().unwrap().iter().map(text).collect::<Vec<_>>()),
-        environment: container["env"].as_array().into_iter().flatten().map(variable).collect(),
+        environment: container["env"]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .map(variable)
+            .chain(variables(&[("BACKUP", BACKUPS)]))
+            .collect(),
     };
-    set.form(&Network::new());
+    let network = Network::new();
+    let users = include_str!("../../packaging/kubernetes.yaml").lines().filter(|line| line.contains("username"));
+    let users: String = users.map(|line| line.trim_start_matches('#')).collect();
+    (0..3).for_each(|pod| mount_users(&network, &format!("rqlite-{pod}"), &users));
+    let _pods = set.form(&network);
+    back_up(&network);
 }

@@ -79,6 +79,16 @@ fn the_entrypoint_takes_the_arguments_and_variables_of_rqlites_image() {
     let environment = [("HTTP_ADDR", "b:2"), ("HTTP_ADV_ADDR", "a:1")];
     check(&environment, flags, &format!("{moved}-node-id=pod-0 {flags} /rqlite/file/data"));
 
+    check(&[("BACKUP", "s3://b?x&y")], "", &node("-backup=s3://b?x&y -node-id=pod-0 /rqlite/file/data"));
+    check(
+        &[("BACKUP", "s3://b")],
+        "-auto-restore s3://b",
+        &node("-node-id=pod-0 -auto-restore s3://b /rqlite/file/data"),
+    );
+    for task in ["-drill s3://b", "-restore-from=s3://b -at 1m -query VALUES(1)"] {
+        check(&[("BACKUP", "s3://b")], task, &format!("rqlited {task}"));
+    }
+
     // Any other first argument is run as a program.
     check(&[], "rqlited -fk /data", "rqlited -fk /data");
     check(&[], "echo -H host", "-H host");
@@ -102,7 +112,8 @@ fn the_entrypoint_knows_all_flags() {
     for flag in FLAGS {
         let command = started(&[], &[&format!("-{}", flag.name), "/data"]);
         let has_value = !matches!(flag.default, Default::Bool(_));
-        assert_eq!(command.ends_with("/data /rqlite/file/data"), has_value, "-{}: {command}", flag.name);
+        let is_task = flag.help.contains("and exit");
+        assert_eq!(command.ends_with("/data /rqlite/file/data"), has_value && !is_task, "-{}: {command}", flag.name);
     }
 }
 
@@ -115,7 +126,7 @@ fn the_manifests_are_valid() {
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stdout));
 }
 
-/// The packaged setups have no users, so their ports must be reachable only from explicitly allowed sources.
+/// The packaged setups have no TLS, so their ports must be reachable only from explicitly allowed sources.
 #[test]
 #[cfg_attr(not(has_programs), ignore = "needs python3-yaml: `cargo xtask test` runs it")]
 fn the_packages_are_closed() {
