@@ -184,6 +184,10 @@ new base backup, so only the recovery points in the gap are lost. Check the life
 <p>The server has a bug that a request, or a duty of the automatic backups, has run into. The request got a 500 <code>internal error</code>, or its response was
 cut off. A duty begins again after ten seconds. The data is unharmed, but if the request was a write, its outcome is unknown.</p>
 <p>Please report the lines with <code>panicked</code> in the log. The node shows the problem until an hour has passed without another one.</p>
+<h3 id="help-a-flag-is-ignored" tabindex="-1">A flag is ignored</h3>
+<p>A node that has data never gives it up for a flag. Either <code>-join</code> names a node of another cluster, so that there are two databases, or
+<code>-auto-restore</code> asks for a state that this cluster didn&#39;t begin with. To keep the data, correct the flag. To follow the flag, stop the nodes,
+move their data directories away, and start them again.</p>
 <h3 id="help-a-changed-file-is-rejected" tabindex="-1">A changed file is rejected</h3>
 <p>The users, a certificate or the backup settings were changed, and the new content is wrong. The node goes on with the old content, but
 wouldn&#39;t start again. Correct the file; the node reads it within two seconds.</p>
