@@ -174,7 +174,7 @@ fn a_closed_pipe_leaves_no_test_object() {
 fn a_first_node_that_has_lost_its_disk_makes_no_second_database() {
     let store = tempdir().unwrap();
     let mut first = Node::started(&["-backup", path(&store)]);
-    let others = [(); 2].map(|()| Node::started(&["-backup", path(&store), "-join", &first.raft()]));
+    let others = ["2", "3"].map(|id| Node::started(&["-node-id", id, "-backup", path(&store), "-join", &first.raft()]));
     others.iter().for_each(|other| other.wait_until(|other| other.log().contains("successfully joined")));
     first.execute("CREATE TABLE t AS SELECT 1 AS a");
     assert_eq!(first.post("/auto-backup?full", "").status, 200);

@@ -7,6 +7,9 @@ use serde_json::json;
 
 use crate::script::{self, BACKUP, CALL_TIMEOUT, NAME, Scene, hand_over};
 
+/// Enough for the database to cross the simulated network twice.
+const TRANSFER_TIME: Duration = Duration::from_secs(90);
+
 /// Returns a database of more than 16 MiB that isn't in WAL mode.
 fn large_database() -> Vec<u8> {
     let database = rusqlite::Connection::open_in_memory().unwrap();
@@ -36,18 +39,20 @@ fn a_leader_that_has_got_a_snapshot_archives_the_load_before_it() {
         tokio::time::sleep(Duration::from_secs(40)).await;
 
         scene.decide(|what, key| (what == "PutObject" && key.contains("/pages/")).then_some(Outcome::Refused(400)));
-        let answer = first.client.post("/db/load", large_database(), CALL_TIMEOUT).await.unwrap();
+        let answer = first.client.post("/db/load", large_database(), TRANSFER_TIME).await.unwrap();
         assert_eq!(answer.status, 200, "{}", answer.text());
         let loaded = first.status("store.db_applied_index").await;
         first.rows = vec!["loaded".into()];
         first.write().await;
         first.client.post("/snapshot?trailing_logs=1", "", CALL_TIMEOUT).await.unwrap();
         third.start().await;
+        tokio::time::sleep(TRANSFER_TIME).await;
         hand_over(&mut first.client, third.name()).await;
         assert_eq!(script::get(&mut third.client, "/debug/vars").await["store"]["num_restores"], 1);
         first.start().await;
         script::retry_get(&mut first.client, "/readyz").await;
         scene.decide(|_, _| None);
+        tokio::time::sleep(TRANSFER_TIME).await;
 
         assert!(third.wait_for_archive().await.starts_with(timeline));
         assert_eq!(scene.restored(NAME, &json!({"at": format!("{timeline}/{loaded}")})).await, ["loaded"]);
