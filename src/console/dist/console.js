@@ -136,8 +136,8 @@ with an empty directory. A <code>.restore</code> of a database file ends the dif
 start from a backup <small>(docs/guide/disaster-recovery.md#start-a-new-cluster-from-the-store)</small>.</p>
 <h2 id="help-backups" tabindex="-1">Backups</h2>
 <h3 id="help-there-are-no-backups" tabindex="-1">There are no backups</h3>
-<p>Replication doesn&#39;t protect against a wrong <code>DELETE</code>, or against the loss of all nodes. Write a configuration file, and start each node with
-<code>-auto-backup FILE</code>, as Automatic backups <small>(docs/guide/automatic-backups.md)</small> shows.</p>
+<p>Replication doesn&#39;t protect against a wrong <code>DELETE</code>, or against the loss of all nodes. Start each node with
+<code>-backup URL</code>, as Automatic backups <small>(docs/guide/automatic-backups.md)</small> shows.</p>
 <h3 id="help-there-is-no-recovery-window" tabindex="-1">There is no recovery window</h3>
 <p>The node makes full backups only. Add <code>&quot;history&quot;: {&quot;keep&quot;: &quot;7d&quot;}</code> to the file of <code>-auto-backup</code> for
 point-in-time recovery <small>(docs/guide/point-in-time-recovery.md)</small>. That needs no restart.</p>
