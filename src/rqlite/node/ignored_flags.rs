@@ -33,7 +33,8 @@ pub(super) async fn watch_join(api: Arc<Api>, store: Store) {
 async fn ignored_join(api: &Api, store: &Store) -> Option<String> {
     let options = &api.config.cluster;
     let members = store.members().list();
-    let own = store.members().identity().hello().cluster_id;
+    // A node without a cluster is still following the flag.
+    let own = Some(store.members().identity().hello().cluster_id).filter(|own| !own.is_empty())?;
     let addresses = match &api.discovery {
         Some(discovery) => discovery.find(&api.world).await.into_keys().collect(),
         None => options.join.clone(),
@@ -41,7 +42,6 @@ async fn ignored_join(api: &Api, store: &Store) -> Option<String> {
     let flag = if options.discovery.is_some() { "-disco-mode" } else { "-join" };
     for address in addresses.iter().filter(|address| members.iter().all(|member| member.node.raft_addr != **address)) {
         if let Some(other) = store.members().client().probe(address).await.map(|hello| hello.cluster_id)
-            && !own.is_empty()
             && !other.is_empty()
             && other != own
         {
