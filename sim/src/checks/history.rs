@@ -366,6 +366,10 @@ impl History {
         let state = self.operations.state_at(index);
         self.record_check(invariants::isolation::check(baseline.unwrap_or(0), index, form, content, state));
         if baseline.is_some() {
+            // A leader that is deposed while its backup waits for a load may get ahead of its successor. The writes in
+            // between are committed, but not acknowledged, so no read has to see them yet.
+            let leader = self.leader().map(String::from);
+            let index = leader.map_or(index, |leader| index.min(self.members.of(&leader).applied));
             self.baseline = self.baseline.max(self.operations.last_index(index));
         }
     }
