@@ -384,4 +384,4 @@ tests:
       - expr: *firing
         eval_time: 6m
         exp_samples:
-          - {labels: '{alertname="RqliteFlagIgnored", cluster="a", instance="a1", severity="warning"}', value: 1}
+          - {labels: '{alertname="RqliteFlagIgnored", cluster="a", severity="warning"}', value: 1}
