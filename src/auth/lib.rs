@@ -129,12 +129,12 @@ impl Auth {
     }
 
     /// Returns the names of the permissions that the `-auth` file grants without a password.
-pub fn public_permissions(&self) -> Vec<String> {
-    let all = self.authenticator.iter().flat_map(|authenticator| authenticator.users.get().public_permissions());
-    all.filter_map(|permission| serde_json::json!(permission).as_str().map(String::from)).collect()
-}
+    pub fn public_permissions(&self) -> Vec<String> {
+        let all = self.authenticator.iter().flat_map(|authenticator| authenticator.users.get().public_permissions());
+        all.filter_map(|permission| serde_json::json!(permission).as_str().map(String::from)).collect()
+    }
 
-/// Whether there is an `-auth` file.
+    /// Whether there is an `-auth` file.
     pub fn is_on(&self) -> bool {
         self.authenticator.is_some()
     }

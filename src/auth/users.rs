@@ -92,11 +92,13 @@ impl Users {
     }
 
     pub(crate) fn public_permissions(&self) -> BTreeSet<Permission> {
-    let is_open = |(name, user): &(&String, &User)| *name == EVERYBODY || matches!(&user.secret, Secret::Plain(password) if password.is_empty());
-    self.by_name.iter().filter(is_open).flat_map(|(_, user)| user.permissions.clone()).collect()
-}
+        let is_open = |(name, user): &(&String, &User)| {
+            *name == EVERYBODY || matches!(&user.secret, Secret::Plain(password) if password.is_empty())
+        };
+        self.by_name.iter().filter(is_open).flat_map(|(_, user)| user.permissions.clone()).collect()
+    }
 
-/// Whether the user `username` has `permission`.
+    /// Whether the user `username` has `permission`.
     pub(crate) fn may(&self, username: &str, permission: Permission) -> bool {
         let has = |user: &User| [Permission::All, permission].iter().any(|one| user.permissions.contains(one));
         self.by_name.get(username).is_some_and(has)

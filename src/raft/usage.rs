@@ -37,11 +37,11 @@ impl Usage {
 
     fn if_unwritten(disk: &dyn Disk, directory: &Path, id: &str) -> Option<Self> {
         let paths = Paths::new(directory);
-let state = state::read(disk, &paths.state()).ok()??;
+        let state = state::read(disk, &paths.state()).ok()??;
         let applied = Applied::decode(&state.applied).ok().filter(|applied| applied.last_change.is_none())?;
         // Another program may have put data into the file.
-disk.stat(&paths.main(state.generation)).ok().filter(|file| file.size <= EMPTY_BYTES)?;
-let raft = directory.join("raft");
+        disk.stat(&paths.main(state.generation)).ok().filter(|file| file.size <= EMPTY_BYTES)?;
+        let raft = directory.join("raft");
         let is_own = |members: &Membership| members.nodes().map(|(id, _)| id.as_str()).eq([id]);
         // A later membership of this node alone may be what is left of a larger cluster.
         let mut is_alone =

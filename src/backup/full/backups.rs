@@ -141,8 +141,8 @@ impl AutoBackups {
             let every = go::Duration::from_std(interval);
             let every = match self.archiver().map(|archiver| go::Duration::from_std(archiver.interval())) {
                 Some(log) if self.job.settings.is_on_demand => log.to_string(),
-Some(log) => format!("{log}; a full backup follows every {every}"),
-None => every.to_string(),
+                Some(log) => format!("{log}; a full backup follows every {every}"),
+                None => every.to_string(),
             };
             tracing::info!("starting upload to {} every {every}", self.location);
             let duties = Arc::new(BackupDuties { backups: self.clone(), watch: Default::default() });
