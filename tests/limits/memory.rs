@@ -204,16 +204,8 @@ fn a_body_of_unknown_length_is_refused_before_the_memory_ends() {
 /// Stacks and the allocator's reserve take most of such a limit, so far less is left than the node's budgets assume.
 #[test]
 fn a_long_statement_is_stored_or_refused_under_a_tight_limit() {
-    // The stack of each thread counts with 12 MiB, and the number of threads varies. So only the second limit is sure to
-    // leave room for a statement.
-    store_long_statements("-d 300000");
-    assert!(store_long_statements("-d 340000") >= 2);
-}
-
-/// Returns how many were stored.
-fn store_long_statements(limit: &str) -> usize {
     let mut node = Node::temporary(&[]);
-    node.set_limits(&[limit]);
+    node.set_limits(&["-d 300000"]);
     node.start();
     node.execute("CREATE TABLE t(a)");
     let mut stored = 0;
@@ -226,5 +218,5 @@ fn store_long_statements(limit: &str) -> usize {
             assert_eq!(node.query("SELECT count(*) FROM t")[0][0], stored, "{mebibytes} MiB to {path}");
         }
     }
-    stored
+    assert!(stored >= 2);
 }

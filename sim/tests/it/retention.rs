@@ -147,9 +147,7 @@ fn locked_objects_go_when_their_lock_has_ended_and_raise_no_alarm() {
         }
         // Each pass of retention finds some objects locked. That must not keep it from removing the others.
         // The number is steady after two locks have ended: that of a root, and that of its copy in `retired/`.
-        // A single count also depends on whether the last pass has met a random failure.
-        let sum_up_to = |last: usize| counts[last - 2..=last].iter().sum::<usize>();
-        assert!(sum_up_to(19) <= sum_up_to(12) * 11 / 10, "{counts:?}");
+        assert!(counts[19] <= counts[12] * 11 / 10, "{counts:?}");
         let (_, oldest) = of_archive().into_iter().find(|(_, key)| key.contains("/base/")).unwrap();
         let (directory, file) = oldest.split_once("/base/").unwrap();
         let after = file.split('.').next().unwrap().parse::<u64>().unwrap() + 2;
