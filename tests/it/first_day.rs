@@ -187,3 +187,12 @@ fn a_first_node_that_has_lost_its_disk_makes_no_second_database() {
     first.start();
     assert_eq!(first.query("SELECT a FROM t"), [json!([1])]);
 }
+
+#[test]
+fn output_that_is_lost_on_a_full_disk_is_a_failure() {
+    let store = tempdir().unwrap();
+    let full = fs::File::create("/dev/full").unwrap();
+    let output =
+        Command::new(programs::rqlited()).args(["-auto-backup-test", path(&store)]).stdout(full).output().unwrap();
+    assert!(!output.status.success() && output.stderr.starts_with(b"cannot write the output"), "{output:?}");
+}

@@ -164,7 +164,7 @@ fn serve(config: Config, arguments: Vec<OsString>, stop: watch::Sender<bool>, lo
 /// Tests the automatic backups that the configuration file at `path` describes.
 fn test_backup(path: &Path) -> ExitCode {
     let mut has_passed = false;
-    recovery::run(async |world| {
+    let code = recovery::run(async |world| {
         let print = &mut recovery::print;
         tokio::select! {
             biased;
@@ -179,7 +179,7 @@ fn test_backup(path: &Path) -> ExitCode {
             _ => Err("interrupted; the store may still have test objects with `probe` in their names".into()),
         }
     });
-    if has_passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+    if has_passed { code } else { ExitCode::FAILURE }
 }
 
 /// Reads a password, from the terminal without showing it, and prints its hash.

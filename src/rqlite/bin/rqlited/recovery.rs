@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::process::ExitCode;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use futures::future;
@@ -31,6 +31,9 @@ use tokio::time::sleep;
 const REMOVE_ATTEMPTS: usize = 100;
 const REMOVE_PAUSE: Duration = Duration::from_millis(20);
 
+/// Why [`print()`] has lost a line. The command then fails at its end.
+static OUTPUT_ERROR: OnceLock<String> = OnceLock::new();
+
 /// Runs `work`, and prints why it failed if it did.
 pub fn run(work: impl AsyncFnOnce(&World) -> Result<(), Cause>) -> ExitCode {
     os::keep_files_private();
@@ -38,7 +41,7 @@ pub fn run(work: impl AsyncFnOnce(&World) -> Result<(), Cause>) -> ExitCode {
     let done = os::runtime()
         .map_err(Cause::from)
         .and_then(|runtime| runtime.block_on(runtime::scope(world.entropy.next_u64(), work(&world))));
-    match done {
+    match done.and_then(|()| OUTPUT_ERROR.get().map_or(Ok(()), |why| Err(why.as_str().into()))) {
         Ok(()) => ExitCode::SUCCESS,
         // Nobody reads the result of a query any more.
         Err(error)
@@ -83,7 +86,11 @@ pub async fn interrupted() {
 /// Prints a string with control characters escaped, because it may contain names from the object store. If nobody
 /// reads the output any more, the work still runs to its end, and so cleans up.
 pub fn print(text: &str) {
-    let _ = writeln!(io::stdout(), "{}", escape::screen(text));
+    if let Err(error) = writeln!(io::stdout(), "{}", escape::screen(text))
+        && error.kind() != io::ErrorKind::BrokenPipe
+    {
+        OUTPUT_ERROR.get_or_init(|| format!("cannot write the output: {error}"));
+    }
 }
 
 /// Like [`print()`], on standard error.
