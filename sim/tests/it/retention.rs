@@ -23,10 +23,10 @@ pub async fn work(node: &mut Node, seconds: u64) {
     }
 }
 
-/// Returns the recovery points of the kept base backups.
-fn kept(scene: &Scene) -> Vec<String> {
+/// Returns the recovery points of the base backups on a `shelf`, such as `/kept/`.
+fn points(scene: &Scene, shelf: &str) -> Vec<String> {
     let point = |key: &str| {
-        let (directory, file) = key.split_once("/kept/")?;
+        let (directory, file) = key.split_once(shelf)?;
         Some(format!("{}/{}", directory.rsplit('/').next()?, file.split('.').next()?.parse::<u64>().ok()?))
     };
     scene.objects.names().iter().filter_map(|(_, key)| point(key)).collect()
@@ -67,7 +67,7 @@ fn lives_share_their_pages_and_their_monthly_backups() {
         assert_eq!(scene.restored(NAME, &json!({})).await, rows);
         for life in 0..2 {
             let mut states = Vec::new();
-            for point in kept(&scene) {
+            for point in points(&scene, "/kept/") {
                 states.push(scene.restored(NAME, &json!({"at": point})).await);
             }
             let last_row = rows.iter().rposition(|row| row.ends_with(&format!("life{life}"))).unwrap();
@@ -81,6 +81,43 @@ fn lives_share_their_pages_and_their_monthly_backups() {
         assert!(scene.objects.size("/pages/") < 2 * BALLAST, "{} bytes", scene.objects.size("/pages/"));
         let copies = scene.objects.names().into_iter().filter(|(_, key)| !key.contains('/') && key != NAME);
         assert_eq!(copies.collect::<Vec<_>>(), []);
+    });
+}
+
+#[test]
+fn a_base_backup_that_the_manifest_lacks_keeps_the_pages_that_it_shares() {
+    script::with_store("0..1", async |scene: Scene| {
+        let more = json!({"history": {"every": "1s", "base_every": "4s", "keep": "10s"}, "if_exists": true});
+        let settings = scene.settings(true, NAME, &more);
+        let mut first = scene.start("first", settings.clone(), FLAGS, 0).await;
+        let ballast = format!("CREATE TABLE IF NOT EXISTS ballast AS SELECT randomblob({BALLAST})");
+        first.post("/db/execute", json!([ballast]), Duration::from_secs(5)).await;
+        work(&mut first, 10).await;
+        let end = first.wait_for_archive().await;
+        let (ancestor, _) = end.split_once('/').unwrap();
+        first.lose().await;
+        scene.remove_heartbeat();
+
+        scene.decide(|what, key| {
+            (what == "PutObject" && key.ends_with("manifest.json")).then_some(Outcome::Refused(400))
+        });
+        let mut second = scene.start("second", settings.clone(), FLAGS, 0).await;
+        let new_point =
+            async |_: &mut _| points(&scene, "/base/").into_iter().find(|point| !point.starts_with(ancestor));
+        let unrecorded = second.wait_for("a first base backup", new_point).await;
+        second.lose().await;
+        scene.remove_heartbeat();
+        scene.decide(|_, _| None);
+        assert!(scene.objects.size("/pages/") < 2 * BALLAST, "the pages aren't shared");
+
+        let mut third = scene.start("third", settings, FLAGS, 0).await;
+        third.wait_for_rows(&first.rows).await;
+        third.post("/db/execute", json!(["DROP TABLE IF EXISTS ballast", "VACUUM"]), Duration::from_secs(5)).await;
+        while scene.objects.names().iter().any(|(_, key)| key.contains(ancestor) && key.ends_with(".root.gz")) {
+            work(&mut third, 2).await;
+        }
+        third.lose().await;
+        assert_eq!(scene.restored(NAME, &json!({"at": unrecorded})).await, first.rows);
     });
 }
 

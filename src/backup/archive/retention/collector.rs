@@ -227,6 +227,12 @@ impl Collector {
         let mut removed = Removed::default();
         self.remove_roots(pass, &[Shelf::Base, Shelf::Kept], copied, &mut removed).await?;
         let sweeps = pass.policy.is_urgent || self.swept_at.is_none_or(|at| at.elapsed() >= pass.policy.grace());
+        if let Agent::Leader { own, tends_others } = &pass.policy.agent
+            && (sweeps || !Plan::new(&self.survey, &pass.policy).pages.is_empty())
+        {
+            let within = if *tends_others { pass.archive } else { objects::split(&own[..own.len() - 1]).0 };
+            self.survey.find_unrecorded(pass.bucket, pass.archive, within, &pass.manifest.timelines).await?;
+        }
         if sweeps {
             self.list_pages(pass).await?;
         }
@@ -297,10 +303,6 @@ impl Collector {
 
     /// Lists all objects of pages, to find those that failed uploads have left.
     async fn list_pages(&mut self, pass: &Pass<'_>) -> Result<(), Error> {
-        if let Agent::Leader { own, tends_others } = &pass.policy.agent {
-            let within = if *tends_others { pass.archive } else { objects::split(&own[..own.len() - 1]).0 };
-            self.survey.find_abandoned(&**pass.bucket, pass.archive, within, &pass.manifest.timelines).await?;
-        }
         for timeline in &mut self.survey.timelines {
             if pass.policy.agent.care(&timeline.directory, timeline.recorded.as_ref()) != Care::Untouched {
                 timeline.list_pages(&**pass.bucket).await?;

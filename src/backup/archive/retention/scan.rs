@@ -101,8 +101,7 @@ impl Archiver {
         Ok(())
     }
 
-    /// Records how far the `timeline` reaches,  and a last base backup that no leader
-    /// has recorded.
+    /// Records how far the `timeline` reaches, and a last base backup that no leader has recorded.
     async fn record_progress(&self, timeline: &Timeline) -> Result<(), RoundError> {
         let progress = self.store.archive().archive_progress(QUORUM_TIMEOUT).await?;
 

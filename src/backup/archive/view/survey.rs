@@ -118,25 +118,31 @@ impl Survey {
         Ok(())
     }
 
-    /// Adds the timelines `within` a part of the `archive` that aren't `recorded`, and that have nothing but pages.
-    pub(crate) async fn find_abandoned(
+    /// Adds the timelines of the `archive` that aren't `recorded`. A leader that fails during a first base backup
+    /// leaves such a timeline behind. If it has a root, that may share the pages of recorded timelines. If it has
+    /// nothing but pages, it is added only `within` the part of the archive that the caller cleans up.
+    pub(crate) async fn find_unrecorded(
         &mut self,
-        bucket: &dyn Bucket,
+        bucket: &Arc<dyn Bucket>,
         archive: &str,
         within: &str,
         recorded: &[TimelineRecord],
     ) -> Result<(), Error> {
         let mut after = String::new();
-        while let Some(first) = bucket.list_under(within, &after).try_next().await? {
+        while let Some(first) = bucket.list_under(archive, &after).try_next().await? {
             let end = first.name[archive.len()..].match_indices('/').nth(1).map(|(at, _)| archive.len() + at);
             // `0` sorts right after the slash, so this skips the whole timeline.
             after = end.map_or(first.name.clone(), |end| format!("{}0", &first.name[..end]));
+            let Some(directory) = end.map(|end| &first.name[..=end]) else { continue };
+            if recorded.iter().any(|recorded| recorded.directory(archive) == directory) {
+                continue;
+            }
             // Names in `base/`, `kept/` and `log/` sort before `pages/`. If the first object is one of pages, the
             // timeline has none of them.
-            if let Some((directory, _)) = ObjectId::parse(&first.name)
-                && !recorded.iter().any(|recorded| recorded.directory(archive) == directory)
-            {
+            if ObjectId::parse(&first.name).is_some() && directory.starts_with(within) {
                 self.timelines.push(Surveyed::new(directory));
+            } else if timelines::is_paged(&first.name) {
+                self.timelines.push(Surveyed::of_first_root(bucket, directory, first.clone()).await?);
             }
         }
         Ok(())
@@ -155,6 +161,21 @@ impl Surveyed {
             pages: None,
             listed: None,
         }
+    }
+
+    /// Describes a timeline that retention doesn't manage. Its first root is enough, because a later root shares no
+    /// objects with other timelines that the first one doesn't share.
+    async fn of_first_root(bucket: &Arc<dyn Bucket>, directory: &str, root: ListedObject) -> Result<Self, Error> {
+        let mut listed = Timeline::new(directory);
+        listed.add(root);
+        let unmanaged = TimelineRecord {
+            cluster: listed.cluster().into(),
+            timeline: listed.name.clone(),
+            ..TimelineRecord::default()
+        };
+        let mut surveyed = Self { recorded: Some(unmanaged), listed: Some(listed), ..Self::new(directory) };
+        surveyed.refresh(bucket, &Timeline::new(directory)).await?;
+        Ok(Self { listed: None, ..surveyed })
     }
 
     /// False for the manifest's entry of a cluster that makes only full backups.
