@@ -40,6 +40,9 @@ const LONG_RUN: Duration = Duration::from_millis(5);
 /// it, and the next allocation would abort the process.
 const SPARE_BYTES: u64 = 40 << 20;
 
+/// The watchdog runs no SQL, so it doesn't need the large stack of a lane, all of which counts against `ulimit -d`.
+const WATCHDOG_STACK_BYTES: usize = 512 << 10;
+
 /// A thread that has had nothing to do for this long ends. The watchdog pauses after the same time.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -107,7 +110,9 @@ impl Pool {
         if std::mem::replace(&mut self.state().has_begun, true) {
             return;
         }
-        let started = self.spawn("reader", Self::stay).and_then(|()| self.spawn("reader-watch", Self::keep_watch));
+        let pool = self.clone();
+        let watchdog = thread::Builder::new().name("reader-watch".into()).stack_size(WATCHDOG_STACK_BYTES);
+        let started = self.spawn(Self::stay).and_then(|()| watchdog.spawn(move || pool.keep_watch()));
         started.expect("the system has enough threads at the start");
     }
 
@@ -155,7 +160,7 @@ impl Pool {
 
     fn add_thread(self: &Arc<Self>) {
         let has_room = crate::memory::left() > stack::BYTES as u64 + SPARE_BYTES;
-        let spawned = if has_room { self.spawn("reader", Self::run) } else { Err(io::ErrorKind::OutOfMemory.into()) };
+        let spawned = if has_room { self.spawn(Self::run) } else { Err(io::ErrorKind::OutOfMemory.into()) };
         let mut state = self.state();
         let was_short = std::mem::replace(&mut state.is_short, spawned.is_err());
         if let Err(error) = spawned {
@@ -171,9 +176,9 @@ impl Pool {
         }
     }
 
-    fn spawn(self: &Arc<Self>, name: &str, body: fn(&Arc<Self>)) -> io::Result<()> {
+    fn spawn(self: &Arc<Self>, body: fn(&Arc<Self>)) -> io::Result<()> {
         let pool = self.clone();
-        let thread = thread::Builder::new().name(name.into()).stack_size(stack::BYTES);
+        let thread = thread::Builder::new().name("reader".into()).stack_size(stack::BYTES);
         thread.spawn(move || {
             stack::begin();
             body(&pool);
