@@ -34,9 +34,8 @@ pub struct Route {
     pub path: &'static str,
     /// Further paths at which the endpoint is served, in axum's syntax.
     pub(crate) aliases: Vec<String>,
-    /// The name of a parameter, and the route that handles a request instead of this route if the request has that
-    /// parameter. For example, `/db/execute?queue` has a route of its own.
-    pub(crate) variant: Option<(&'static str, Box<Route>)>,
+    /// A route that handles some requests instead of this one. For example, `/db/execute?queue` has a route of its own.
+    pub(crate) variant: Option<(When, Box<Route>)>,
     pub(crate) endpoint: Endpoint,
     /// Allowed methods; empty means any.
     pub(crate) methods: &'static [Method],
@@ -51,6 +50,12 @@ pub struct Route {
     /// The description for `/openapi.json`, if there is one.
     pub(crate) about: Option<About>,
     pub(crate) handler: Box<dyn Fn(Request) -> BoxFuture<'static, Response> + Send + Sync>,
+}
+
+/// The requests that a variant handles.
+pub(crate) enum When {
+    Parameter(&'static str),
+    PostWithBody,
 }
 
 impl Route {
@@ -87,8 +92,8 @@ impl Route {
         self.alias(pattern)
     }
 
-    pub(crate) fn variant(self, parameter: &'static str, route: Route) -> Self {
-        Self { variant: Some((parameter, Box::new(route))), ..self }
+    pub(crate) fn variant(self, when: When, route: Route) -> Self {
+        Self { variant: Some((when, Box::new(route))), ..self }
     }
 
     pub(crate) fn strict(self) -> Self {

@@ -22,6 +22,7 @@ mod baton;
 mod cursor;
 mod describe;
 mod errors;
+mod first_api;
 mod messages;
 mod params;
 mod parse;
@@ -56,6 +57,7 @@ use baton::Baton;
 use messages::{Cursor, CursorHead, Error, Execute, Pipeline, PipelineResponse, Request, Single, StreamResult};
 use params::StreamParams;
 use responses::{RESPONSE_BYTES_MAX, RequestKey, ResponseBody, Waiters};
+use rqlite_base::version::RQLITE_VERSION;
 use rqlite_db::ledger::Ledger;
 use rqlite_store::stream::RequestWrites;
 use runner::{Outcome, Runner};
@@ -98,6 +100,21 @@ pub(crate) async fn batch(call: Call, Params(params): Params<StreamParams>, body
         .await
 }
 
+/// POST /: runs statements in a stream of their own, for clients of libSQL's first HTTP API.
+pub(crate) async fn statements(
+    call: Call,
+    Params(params): Params<StreamParams>,
+    body: Body,
+) -> Result<Response, Failure> {
+    answer(call, params, body, Form::FirstApi, |first_api::Translated(requests)| (None, requests)).await
+}
+
+/// GET /version: a part of that API. DBeaver's driver asks for it without credentials, so it says no more than the
+/// headers of every response.
+pub(crate) async fn product(_: Call, _: Params<NoParameters>) -> Response {
+    response::plain(StatusCode::OK, &format!("rqlited {RQLITE_VERSION} (SQLite)"))
+}
+
 /// The form of a response.
 #[derive(Clone, Copy)]
 enum Form {
@@ -106,6 +123,8 @@ enum Form {
     Cursor,
     /// The result of the first request.
     Single,
+    /// The results of the first request, a batch, as [`first_api`] has them.
+    FirstApi,
 }
 
 /// A request that this node answers.
@@ -291,6 +310,10 @@ fn render(
             body.write(&PipelineResponse { baton, base_url: None, results: responses.map(result).collect() });
         }
         Form::Cursor => unreachable!("a cursor writes its own lines"),
+        Form::FirstApi => match responses.next() {
+            Some(Ok(Batch { result })) => body.write(&first_api::answers(result)),
+            _ => unreachable!("the first request is a batch, which never fails as a whole"),
+        },
         Form::Single => match responses.next() {
             Some(Ok(Execute { result })) => body.write(&Single { result }),
             Some(Ok(Batch { result })) => body.write(&Single { result }),

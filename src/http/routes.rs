@@ -6,7 +6,7 @@ use axum::Router;
 use hyper::Method;
 
 use super::api::Content::{self, Backup, Database, Json, JsonLines, Metrics, Nothing, Text};
-use super::api::{Endpoint as E, Permission as P, Route};
+use super::api::{Endpoint as E, Permission as P, Route, When};
 use super::endpoints::backups::{auto_backup, backup, boot, load};
 use super::endpoints::backups::{recovery_points, table};
 use super::endpoints::cluster::{attest, leader};
@@ -55,15 +55,16 @@ fn table() -> Vec<Route> {
     let past_query = Route::new(GET_POST, "/db/query/past", E::Query, &[Query, History], time_travel::query);
     let past_request = Route::new(POST, "/db/request/past", E::Request, &[Query, Execute, History], time_travel::request);
     let past_backup = Route::new(GET, "/db/backup/past", E::Backup, &[P::Backup, History], backup::past);
+    let first_api = Route::new(POST, "/v0", E::Stream, &[Query], hrana::statements).strict();
     vec![
         Route::new(POST, "/db/execute", E::Execute, &[Execute], execute::handle).prefix().count(|n| &n.http.executions)
-            .variant("queue", queued.count(|n| &n.http.queued_executions))
+            .variant(When::Parameter("queue"), queued.count(|n| &n.http.queued_executions))
             .about("Executes writes", STATEMENTS, RESULTS),
         Route::new(GET_POST, "/db/query", E::Query, &[Query], query::handle).prefix().count(|n| &n.http.queries)
-            .variant("at", past_query.count(|n| &n.http.queries))
+            .variant(When::Parameter("at"), past_query.count(|n| &n.http.queries))
             .about("Executes reads", STATEMENTS, RESULTS),
         Route::new(POST, "/db/request", E::Request, &[Query, Execute], request::handle).prefix().count(|n| &n.http.requests)
-            .variant("at", past_request.count(|n| &n.http.requests))
+            .variant(When::Parameter("at"), past_request.count(|n| &n.http.requests))
             .about("Executes reads and writes", STATEMENTS, RESULTS),
         Route::new(GET_POST, "/db/sql", E::Sql, &[Query], sql::handle).prefix().count(|n| &n.http.sql_analyze)
             .about("Checks statements for errors, without running them", STATEMENTS, OBJECT),
@@ -79,11 +80,12 @@ fn table() -> Vec<Route> {
             .about("Runs requests of a Hrana stream. Writes need execute", Json("Pipeline"), Json("PipelineResults")),
         Route::new(POST, "/v3/cursor", E::Stream, &[Query], hrana::cursor).strict().count(|n| &n.http.requests)
             .about("Runs a batch in a Hrana stream, and returns a line of JSON for each row", Json("Cursor"), JsonLines),
+        Route::new(GET, "/version", E::Status, &[], hrana::product),
         Route::new(GET, "/info", E::Status, &[], hrana::refusals::replica_info),
         Route::new(POST, "/wal_log.ReplicationLog/Hello", E::Status, &[], hrana::refusals::replica_hello),
 
         Route::new(GET, "/db/backup", E::Backup, &[P::Backup], backup::present).prefix().count(|n| &n.http.backups)
-            .variant("at", past_backup.count(|n| &n.http.backups))
+            .variant(When::Parameter("at"), past_backup.count(|n| &n.http.backups))
             .about("Downloads the database", Nothing, Backup),
         Route::new(POST, "/auto-backup", E::Snapshot, &[P::Backup], auto_backup::handle).strict()
             .about("Uploads what the store of the automatic backups lacks, and waits until it has it", Nothing, OBJECT),
@@ -128,7 +130,7 @@ fn table() -> Vec<Route> {
         Route::new(GET, "/licenses", E::Status, &[Status], licenses::handle)
             .about("Shows the licenses of all libraries in this program", Nothing, Text),
         Route::new(GET, "/openapi.json", E::Status, &[], openapi::handle).about("Describes this API", Nothing, OBJECT),
-        Route::new(ANY, "/", E::Status, &[], console::root),
+        Route::new(ANY, "/", E::Status, &[], console::root).variant(When::PostWithBody, first_api.count(|n| &n.http.requests)),
         Route::new(ANY, "/console", E::Status, &[], console::add_slash),
         Route::new(GET_HEAD, "/console/", E::Status, &[P::Ui], console::handle).alias("/console{*rest}").count(|n| &n.http.ui),
         Route::new(POST, "/console/table", E::Status, &[P::Ui, P::Load], table::handle).strict(),

@@ -27,6 +27,8 @@ const ROWS: &[Row] = &[
     ("/db/request/past", "POST", "/db/request?at=x", r#"["SELECT 1"]"#, &["execute", "history", "query"]),
     ("/v1/execute", "POST", "/v1/execute", r#"{"stmt": {"sql": "SELECT 1"}}"#, &["query"]),
     ("/v1/batch", "POST", "/v1/batch", r#"{"batch": {"steps": []}}"#, &["query"]),
+    ("/v0", "POST", "/", r#"{"statements": []}"#, &["query"]),
+    ("/version", "GET", "/version", "", &[]),
     ("/v3", "GET", "/v3", "", &[]),
     ("/info", "GET", "/info", "", &[]),
     ("/wal_log.ReplicationLog/Hello", "POST", "/wal_log.ReplicationLog/Hello", "", &[]),
@@ -97,12 +99,12 @@ fn basic(username: &str, password: &str) -> String {
     format!("Basic {}", BASE64_STANDARD.encode(format!("{username}:{password}")))
 }
 
-fn status(node: &Node, (_, method, path, body, _): &Row, credentials: Option<(&str, &str)>) -> u16 {
+fn status(node: &Node, (route, method, path, body, _): &Row, credentials: Option<(&str, &str)>) -> u16 {
     let authorization = credentials.map(|(username, password)| basic(username, password));
     let headers: Vec<_> = authorization.iter().map(|value| ("Authorization", value.as_str())).collect();
     let answer = node.request(method, path, &headers, body.as_bytes().to_vec());
     // As in rqlite, a 401 has no body. Only Hrana's routes send one, which explains the expected form of a token.
-    assert!(answer.status() != 401 || answer.body().is_empty() != path.starts_with("/v"), "{method} {path}");
+    assert!(answer.status() != 401 || answer.body().is_empty() != route.starts_with("/v"), "{method} {path}");
     answer.status().as_u16()
 }
 

@@ -87,6 +87,12 @@ fn inputs(path: &str) -> Option<Vec<Input>> {
             Held(r#"{"stmt":{"sql":"INSERT INTO t VALUES "#, "(abs(1)),", r#"(1)"}}"#),
             Post("", |_| json!({"stmt": {"sql": ALL_ROWS}}).to_string().into()),
         ],
+        "/v0" => vec![
+            Held(r#"{"statements":["#, r#""INSERT INTO t VALUES(1)","#, r#""SELECT 1"]}"#),
+            Held(r#"{"statements":[{"q":"SELECT 1","params":["#, "0,", "0]}]}"),
+            Held(r#"{"statements":[{"q":"SELECT 1","params":{"#, r#""a":0,"#, r#""a":0}}]}"#),
+            Post("", |_| json!({"statements": [ALL_ROWS]}).to_string().into()),
+        ],
         "/v1/batch" | "/v3/cursor" => batches.into(),
         "/v3/pipeline" => vec![
             Held(r#"{"requests":["#, r#"{"type":"close"},"#, r#"{"type":"close"}]}"#),
@@ -115,7 +121,7 @@ fn inputs(path: &str) -> Option<Vec<Input>> {
         }
         "/wal_log.ReplicationLog/Hello" => vec![list_of_numbers],
         "/" | "/console" | "/console/" | "/debug/pprof" | "/debug/vars" | "/info" | "/licenses" | "/metrics"
-        | "/metrics/hour" | "/nodes" | "/openapi.json" | "/readyz" | "/status" | "/v3" => vec![Get("")],
+        | "/metrics/hour" | "/nodes" | "/openapi.json" | "/readyz" | "/status" | "/v3" | "/version" => vec![Get("")],
         _ => return None,
     })
 }
@@ -159,8 +165,10 @@ fn measure(path: &str, input: Input) -> (String, usize) {
     let node = Node::started(&["-mem-limit", &LIMIT.to_string()]);
     node.execute("CREATE TABLE t(a)");
     let is_large_body = matches!(input, Input::Held(..)) || path == "/console/table";
-    let has_data =
-        !is_large_body && (path.starts_with("/db/") || path.starts_with("/v") && path != "/v3" || path == "/boot");
+    let has_data = !is_large_body
+        && (path.starts_with("/db/")
+            || path.starts_with("/v") && !["/v3", "/version"].contains(&path)
+            || path == "/boot");
     let rows = if has_data { TOO_MUCH / 1000 } else { 1 };
     node.execute(&format!(
         "CREATE TABLE filler AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT {rows}) \
@@ -170,6 +178,7 @@ fn measure(path: &str, input: Input) -> (String, usize) {
     node.execute("INSERT INTO t VALUES(0)");
     let target = match path {
         "/db/execute/queued" => "/db/execute?queue&wait&".into(),
+        "/v0" => "/?".into(),
         "/db/compare" | "/db/restore" => format!("{path}?{at}"),
         _ => path.strip_suffix("/past").map_or(format!("{path}?"), |path| format!("{path}?{at}")),
     };

@@ -17,7 +17,7 @@ use rqlite_db::command;
 use rqlite_db::value::ValueRef;
 
 /// Clients accept base64 without padding, and some send it that way.
-const BASE64: GeneralPurpose = GeneralPurpose::new(
+pub(super) const BASE64: GeneralPurpose = GeneralPurpose::new(
     &STANDARD,
     GeneralPurposeConfig::new().with_encode_padding(false).with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );

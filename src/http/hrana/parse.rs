@@ -47,7 +47,7 @@ pub(super) fn parse<T: DeserializeOwned>(json: &[u8], held: Reservation) -> Resu
 }
 
 /// Adds `bytes` to the reservation of the request that is being parsed. Returns false if the memory was refused.
-fn reserve(bytes: usize) -> bool {
+pub(super) fn reserve(bytes: usize) -> bool {
     MEMORY.with_borrow_mut(|memory| {
         if let Some(Ok(held)) = memory
             && let Err(failure) = held.add(bytes)

@@ -34,7 +34,7 @@ use super::contained_body;
 use super::headers::CommonHeaders;
 use super::origin::Guard;
 use super::{proxy, resend, trace};
-use crate::api::{Body, Call, Checked, Request, Response, Route};
+use crate::api::{Body, Call, Checked, Request, Response, Route, When};
 use crate::hrana::refusals;
 use crate::requests::params::{self, AnyNode, Options, Parameters, QueryString};
 use crate::responses::error::{Endpoint, Failure};
@@ -196,7 +196,11 @@ impl Checks {
             return Err(response::empty(StatusCode::BAD_REQUEST).into());
         }
         let route = route.ok_or_else(|| response::empty(StatusCode::NOT_FOUND))?;
-        let route = route.variant.as_ref().filter(|(name, _)| query.has(name)).map_or(route, |(_, variant)| variant);
+        let applies = |when: &When| match when {
+            When::Parameter(name) => query.has(name),
+            When::PostWithBody => request.method() == Method::POST && !request.body().is_end_stream(),
+        };
+        let route = route.variant.as_ref().filter(|(when, _)| applies(when)).map_or(route, |(_, variant)| variant);
         if client.is_none() {
             proxy::count_received(&self.api.metrics, route.endpoint);
         }
