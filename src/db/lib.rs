@@ -22,7 +22,7 @@ pub use copies::{backup, dump};
 pub use files::{checkpoint, database, image, main_file, page_set, pin, state, temporary};
 pub use integrity::{check, checksums, damage, digest};
 pub use reads::{current, query, read_memory, read_snapshot, readers};
-pub use semantics::{authorizer, budget, entry, fingerprint, growth, pragmas, rules};
+pub use semantics::{added_functions, authorizer, budget, entry, fingerprint, growth, pragmas, rules};
 pub use transactions::{ledger, outcome, overlay, rowids, scratch, session, table_set, transaction};
 pub use writes::{capture, execute, load_text, rqlite, stream_settings, vacuum};
 

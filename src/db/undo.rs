@@ -20,6 +20,7 @@
 //!   differ.
 //! - [`migration`] finds what differs in the schema, [`pairs`] which tables differ, and [`rows`] which rows. Each row
 //!   gets a [`fate`].
+//! - [`modules`] says how the rows of a virtual table are reverted.
 //! - [`locate`] finds these rows in `now`, and [`cells`] and [`carry`] merge them with later writes.
 //! - [`foreign_keys`], [`search`] and [`ties`] find the rows that depend on each other. If a row is kept,
 //!   [`dependents`] also keeps the rows that depend on it. [`counters`] restores the counters of AUTOINCREMENT.
@@ -41,6 +42,7 @@ mod foreign_keys;
 mod late;
 mod locate;
 mod migration;
+mod modules;
 mod pages;
 mod pairs;
 mod plan;

@@ -23,8 +23,6 @@ pub(crate) enum NodeError {
     WriteInQuery,
     /// An older node can't keep a transaction of this size open, but still runs it as a single request.
     TooLargeForOlderNode,
-    /// The statement uses `REGEXP`, which needs an extension.
-    NoRegexp,
     Syntax,
     Other,
 }
@@ -38,7 +36,6 @@ impl NodeError {
             _ if message.contains(phrases::WRITE_IN_QUERY) => Self::WriteInQuery,
             _ if message.contains(&format!("writable_schema {}", phrases::PRAGMA_REFUSED)) => Self::WritableSchema,
             _ if message.contains(TOO_LARGE) => Self::TooLargeForOlderNode,
-            _ if message.contains("no such function: REGEXP") => Self::NoRegexp,
             _ if message.contains("syntax error") => Self::Syntax,
             _ => Self::Other,
         }

@@ -81,11 +81,11 @@ fn writes_to_shadow_tables_succeed_only_in_entries_of_old_rules() {
 #[test]
 fn a_default_with_an_unknown_function_fails_only_where_it_is_needed() {
     let mut node = Node::new();
-    node.run("CREATE TABLE users(id TEXT PRIMARY KEY DEFAULT (uuid()), name)");
+    node.run("CREATE TABLE users(id TEXT PRIMARY KEY DEFAULT (ulid()), name)");
     assert_eq!(node.run("INSERT INTO users VALUES ('a1', 'Ann')"), "1/1");
     assert_eq!(node.run("UPDATE users SET name = 'Anne' WHERE id = 'a1'"), "1/1");
     assert_eq!(node.value("SELECT id || name FROM users"), "a1Anne");
-    assert_eq!(node.run("INSERT INTO users(name) VALUES ('Bo')"), "unknown function: uuid()");
+    assert_eq!(node.run("INSERT INTO users(name) VALUES ('Bo')"), "unknown function: ulid()");
     assert!(node.run("CREATE TABLE t(v DEFAULT (LOAD_EXTENSION('x')))").contains("not authorized"));
 }
 
@@ -106,6 +106,30 @@ fn a_default_with_an_unknown_function_fails_in_entries_of_old_rules() {
     assert_eq!(node.value("SELECT group_concat(name) FROM sqlite_schema"), "other");
     node.run(CREATE);
     assert_eq!(node.value("SELECT count(*) FROM sqlite_schema"), "2");
+}
+
+#[test]
+fn the_added_functions_are_missing_in_entries_of_old_rules() {
+    const WRITES: [&str; 5] = [
+        "INSERT INTO t DEFAULT VALUES",
+        "INSERT INTO t SELECT uuid()",
+        "INSERT INTO t SELECT 'a' REGEXP 'a'",
+        "INSERT INTO t SELECT median(1)",
+        "INSERT INTO t SELECT * FROM generate_series(1, 1)",
+    ];
+    let ours = fingerprint::sqlite_fingerprint();
+    let instance = "this node";
+    let mut node = Node::new();
+    node.machine().set_instance(instance);
+    node.apply(settings(&format!("{} rules 12", ours.split_once(" rules ").unwrap().0)));
+    node.apply(request(&["CREATE TABLE t(a DEFAULT (uuid()))"]));
+    node.apply(request(&WRITES));
+    let recompute = Recompute { fingerprint: ours, instance: instance.into(), format_version: LATEST };
+    node.apply(Command { kind: Some(Kind::Recompute(recompute)), ..request(&[]) });
+    node.apply_missing();
+    assert_eq!(node.value("SELECT count(*) FROM t"), "0");
+    node.apply(request(&WRITES));
+    assert_eq!(node.value("SELECT count(*) FROM t"), "5");
 }
 
 /// The clients of these entries got the results of version 0.3.0, so a newer version must produce the same results.

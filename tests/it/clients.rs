@@ -37,6 +37,17 @@ fn sqlalchemy_and_pandas() {
     "#);
 }
 
+#[test]
+#[ignore = "needs libSQL: `cargo xtask ci clients` runs it"]
+fn the_added_functions_agree_with_those_of_libsql() {
+    insta::assert_snapshot!(run("target/python/bin/python", &["fixtures/clients/libsql/functions.py"], "http"), @"
+    regexp: 0 of 2000 differ
+    generate_series: 0 of 2000 differ
+    median: 0 of 2000 differ
+    uuid: 0 of 2000 differ
+    ");
+}
+
 /// The guide's page about client libraries describes these faults.
 #[test]
 #[ignore = "needs pyrqlite: `cargo xtask ci clients` runs it"]

@@ -72,6 +72,20 @@ fn extensions_are_loaded_on_every_connection() {
 }
 
 #[test]
+fn an_extension_may_replace_an_added_function() {
+    let directory = tempfile::tempdir().unwrap();
+    for (name, arguments) in [("median", 1), ("regexp", -1)] {
+        fs::write(directory.path().join("own.c"), SOURCE.replace(r#""twice", 1"#, &format!("{name:?}, {arguments}")))
+            .unwrap();
+        run("cc", &["-shared", "-fPIC", "-o", &format!("{name}.so"), "own.c"], directory.path());
+    }
+    let node =
+        Node::started(&["-extensions-path", &format!("{0}/median.so,{0}/regexp.so", directory.path().display())]);
+    node.execute("CREATE TABLE t AS SELECT median(2), 1 REGEXP 3");
+    assert_eq!(node.query("SELECT *, median(4), 1 REGEXP 5 FROM t"), [json!([4, 6, 8, 10])]);
+}
+
+#[test]
 fn what_is_no_extension_is_refused_with_its_name() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("text.so");
@@ -159,8 +173,13 @@ fn an_undo_works_beside_a_virtual_table_without_rowids() {
     let undone = node.post(&format!("/db/restore?write={index}"), "");
     assert_eq!(node.query("SELECT * FROM t"), [json!([7])], "{}", undone.text());
 
-    // sqlite-vec keeps its vectors in such a table, which SQLite doesn't list as a shadow table.
+    // An unknown module may keep data in a table that it doesn't declare.
     let index = &node.post("/db/execute?raft_index", r#"["CREATE TABLE v_vector_chunks(a)"]"#).json()["raft_index"];
     let refused = node.post(&format!("/db/restore?write={index}&table=v"), "");
     assert!(refused.status == 400 && refused.text().contains("may keep data in v_vector_chunks"), "{}", refused.text());
+    let index =
+        &node.post("/db/execute?raft_index", r#"["INSERT INTO v_vector_chunks VALUES(1)"]"#).json()["raft_index"];
+    node.execute("INSERT INTO v_vector_chunks VALUES(2)");
+    let refused = node.post(&format!("/db/restore?write={index}"), "").text();
+    assert!(refused.contains("v_vector_chunks has been written to since"), "{refused}");
 }

@@ -242,6 +242,10 @@ fn what_has_failed_in_rqlite_fails_again_and_stops_nothing() {
     for failed in [
         "INSERT INTO t(v) VALUES(7)",
         "UPDATE t SET v = soundex(v)",
+        "UPDATE t SET v = uuid()",
+        "UPDATE t SET v = v REGEXP 1",
+        "UPDATE t SET v = (SELECT median(1))",
+        "INSERT INTO t(v) SELECT * FROM generate_series(2000, 2000)",
         "ATTACH '/no/where' AS other",
         "DELETE FROM other.t",
         "DELETE FROM t LIMIT 1",

@@ -7,10 +7,11 @@ use std::process::Command;
 use anyhow::Context;
 
 use crate::packages::{Installer, TARGET, install_from_npm, install_from_pypi, install_missing, run_installers};
-use crate::step::run_to;
+use crate::step::{ROOT, run_to};
 
-const INSTALLERS: [Installer; 5] = [
+const INSTALLERS: [Installer; 6] = [
     ("python", install_python),
+    ("extensions", install_extensions),
     ("go", install_go),
     ("js", install_js),
     ("java", install_java),
@@ -74,6 +75,16 @@ fn install_python() -> anyhow::Result<()> {
     // The random tables are also written by PostgreSQL's COPY.
     install_missing(&[("pg_createcluster", "postgresql")])?;
     install_from_pypi(&format!("{TARGET}/python"), &FROM_PYPI)
+}
+
+/// Installs the SQLite extensions of the container image.
+fn install_extensions() -> anyhow::Result<()> {
+    install_from_pypi(&format!("{TARGET}/python"), &FROM_PYPI)?;
+    let mut collect = Command::new(format!("{ROOT}/packaging/extensions.sh"));
+    run_to(
+        "collect the extensions",
+        collect.args([format!("{TARGET}/extensions"), format!("{TARGET}/python/bin/python")]),
+    )
 }
 
 fn install_go() -> anyhow::Result<()> {

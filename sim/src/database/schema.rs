@@ -48,6 +48,7 @@ pub fn create(op: OpId, filler_bytes: u64, application: Option<&Schema>) -> Vec<
 /// Returns a random write, and whether it is one transaction.
 pub fn write(op: OpId, random: &mut Random, value_bytes: u64) -> (Vec<Statement>, bool) {
     let mut statements = changes(op, random, value_bytes);
+    statements.extend(with_added_functions(op));
     let transaction = random.chance(2, 3);
     if random.chance(1, 3) {
         statements.extend(if transaction {
@@ -68,6 +69,18 @@ pub fn write(op: OpId, random: &mut Random, value_bytes: u64) -> (Vec<Statement>
         statements.insert(at, statement(FAILING, vec![]));
     }
     (statements, transaction)
+}
+
+/// Returns a statement for some operations. It isn't among the [`changes`], which are also written to logs of rqlite.
+fn with_added_functions(op: OpId) -> Option<Statement> {
+    let sql = match op % 16 {
+        0 => "INSERT INTO noise(op, b) VALUES (?, uuid())",
+        1 => {
+            "UPDATE kv SET n = n + 1 WHERE k REGEXP '^k[1-3]*[0-2]$' AND n < (SELECT median(value) FROM generate_series(? % 9, 0, -2))"
+        }
+        _ => return None,
+    };
+    Some(statement(sql, vec![json!(op)]))
 }
 
 /// Reads whose answers other writes change, some more often than others.

@@ -43,6 +43,7 @@ impl Scratch {
         file.write_at(bytes, 0).expect("the scratch disk never fails");
         let connection =
             Connection::open_with_flags_and_vfs(&path, OpenFlags::SQLITE_OPEN_READ_WRITE, self.disk.sqlite_vfs())?;
+        rqlite::db::added_functions::install(&connection)?;
         connection.execute_batch("PRAGMA synchronous = OFF; PRAGMA foreign_keys = OFF")?;
         Ok(Database { connection, disk: self.disk.clone(), path })
     }

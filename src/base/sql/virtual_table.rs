@@ -18,13 +18,6 @@ impl VirtualTable {
         Some(Self { module: names.next()?, arguments: names.collect() })
     }
 
-    /// Whether the module is one of SQLite's own. Only for these does SQLite know exactly which tables are shadow
-    /// tables. An extension may keep data in tables that it doesn't declare.
-    pub fn is_built_in(&self) -> bool {
-        ["dbstat", "fts3", "fts3tokenize", "fts4", "fts4aux", "fts5", "fts5vocab", "geopoly", "rtree", "rtree_i32"]
-            .contains(&self.module.as_str())
-    }
-
     /// Returns the external content table of a full-text index. An empty name means that the index is contentless.
     /// `None` means that the virtual table stores its content itself, or isn't a full-text index.
     pub fn content(&self) -> Option<&str> {

@@ -29,7 +29,10 @@ export async function readCatalog(source: Source): Promise<Catalog> {
   );
   const all = rows(results[0]) as [string, TableEntry['type'] | 'shadow'][];
   const shadows = all.flatMap(([name, type]) => (type === 'shadow' ? [name] : []));
-  const shadowsOf = (table: string) => shadows.filter((shadow) => shadow.slice(0, shadow.lastIndexOf('_')) === table);
+  // A shadow table is named after its owner. If two names fit, the longer one sorts last.
+  const ownerOf = (shadow: string) => all.filter(([name, type]) => type === 'virtual' && shadow.startsWith(`${name}_`)).pop()?.[0];
+  const owners = shadows.map(ownerOf);
+  const shadowsOf = (table: string) => shadows.filter((_, at) => owners[at] === table);
   const tables = all.flatMap(([name, type]) => (type === 'shadow' ? [] : [{ name, type, shadows: shadowsOf(name) }]));
   const [totalBytes, freeBytes] = rows(results[1])[0] as [number, number];
   return { tables, totalBytes, freeBytes, isLocal };

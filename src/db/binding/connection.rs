@@ -18,7 +18,7 @@ use crate::SqlError;
 use crate::command::RowCounts;
 use crate::semantics::authorizer::{Authorizer, Role, seen};
 use crate::semantics::budget::Budget;
-use crate::semantics::{determinism, entry, pragmas, text_functions};
+use crate::semantics::{added_functions, determinism, entry, pragmas, text_functions};
 use rqlite_base::sql::Pragma;
 use rqlite_base::sql::dump::TextEncoding;
 
@@ -155,6 +155,7 @@ impl Connection {
         }
         let authorizer = Authorizer::install(&raw, role);
         let budget = Budget::install(&mut raw)?;
+        added_functions::install_with(&raw, Some(budget.clone()))?;
         let statements =
             StatementCache::new(if role == Role::Writer { WRITER_STATEMENT_BYTES } else { READER_STATEMENT_BYTES });
         Ok(Self { statements, raw, authorizer, budget, total_before, total_carried: AtomicI64::new(0), commits })

@@ -60,7 +60,8 @@ pub(crate) fn has_function(name: &str) -> bool {
 
 fn functions() -> Result<BTreeSet<String>, SqlError> {
     let connection = crate::semantics::entry::open_scratch()?;
-    let mut statement = connection.prepare("SELECT DISTINCT lower(name) FROM pragma_function_list")?;
+    let mut statement =
+        connection.prepare("SELECT DISTINCT lower(name) FROM pragma_function_list WHERE NOT builtin")?;
     let names = statement.query_map([], |row| row.get(0))?.collect::<Result<_, _>>()?;
     Ok(names)
 }

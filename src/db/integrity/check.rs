@@ -32,7 +32,7 @@ use crate::files::image::still_file::StillFile;
 use crate::files::main_file;
 use crate::files::pin::FilePin;
 use crate::semantics::authorizer::Role;
-use crate::semantics::text_functions;
+use crate::semantics::{added_functions, text_functions};
 use rqlite_base::world::Disk;
 
 /// The beginning of every SQLite file. rqlite checks only these 13 bytes.
@@ -246,6 +246,7 @@ fn open_untrusted(path: &Path, vfs: &str) -> Result<Raw, SqlError> {
     connection.set_db_config(DbConfig::SQLITE_DBCONFIG_TRUSTED_SCHEMA, false)?;
     connection.execute_batch("PRAGMA query_only=ON")?;
     text_functions::install(&connection)?;
+    added_functions::install(&connection)?;
     Ok(connection)
 }
 
@@ -304,7 +305,7 @@ mod tests {
         }
     }
 
-    /// Applications register functions of their own, and the `sqlite3` shell has REGEXP.
+    /// Applications register functions of their own. Their REGEXP may have another dialect.
     #[test]
     fn a_schema_may_use_functions_that_are_missing_here() {
         testing::initialize();
@@ -312,6 +313,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         for (number, sql) in [
             "CREATE TABLE t(a TEXT CHECK(a REGEXP '@'))",
+            "CREATE TABLE t(a TEXT, b NOT NULL AS (a REGEXP '(?=@)')); CREATE INDEX i ON t(a) WHERE a REGEXP '(?=@)'",
+            "CREATE TABLE t(a TEXT CHECK(median(a, 1, 2)))",
             "CREATE TABLE t(a TEXT); CREATE INDEX i ON t(slug(a))",
             "CREATE TABLE t(a TEXT); CREATE UNIQUE INDEX i ON t(a) WHERE slug(a) > 'a'",
             "CREATE TABLE t(a TEXT, b TEXT NOT NULL AS (slug(regexp(a, 'b'))) VIRTUAL, CHECK(b > ''))",
@@ -323,6 +326,7 @@ mod tests {
             let connection = Raw::open(&path).unwrap();
             let flags = FunctionFlags::SQLITE_UTF8 | FunctionFlags::SQLITE_DETERMINISTIC;
             connection.create_scalar_function("regexp", 2, flags, |_| Ok(1)).unwrap();
+            connection.create_scalar_function("median", 3, flags, |_| Ok(1)).unwrap();
             connection.create_scalar_function("slug", 1, flags, |_| Ok("b")).unwrap();
             connection.execute_batch(&format!("{sql}; INSERT INTO t(a) VALUES('A@B'), ('C')")).unwrap();
             drop(connection);

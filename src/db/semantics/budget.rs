@@ -176,7 +176,7 @@ impl Budget {
             deadline: Mutex::new(None),
         });
         let handler = budget.clone();
-        connection.progress_handler(STEPS_PER_CALL, Some(move || handler.is_over()))?;
+        connection.progress_handler(STEPS_PER_CALL, Some(move || handler.is_over(BYTES_PER_CALL)))?;
         Ok(budget)
     }
 
@@ -239,14 +239,20 @@ impl Budget {
         (result, release_held())
     }
 
-    fn is_over(&self) -> bool {
+    /// Charges work that a function does within one step, and that takes as long as `steps` steps. Returns false if the
+    /// statement must stop.
+    pub(crate) fn spend(&self, steps: u64) -> bool {
+        !self.is_over(steps as i64 * BYTES_PER_CALL / i64::from(STEPS_PER_CALL))
+    }
+
+    fn is_over(&self, spent: i64) -> bool {
         if is_cancelled() {
             return true;
         }
         if !self.is_charging.load(Ordering::Relaxed) {
             return false;
         }
-        let left = LEFT.get().saturating_sub(BYTES_PER_CALL);
+        let left = LEFT.get().saturating_sub(spent);
         LEFT.set(left);
         let over = left <= 0 || self.is_expired();
         self.expired.fetch_or(over, Ordering::Relaxed);

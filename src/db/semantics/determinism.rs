@@ -16,7 +16,7 @@ use super::entry;
 
 /// Like SQLite's own functions, these can be used in DEFAULTs, views and triggers, so they are innocuous. They aren't
 /// marked as deterministic, because that would allow them in indexes.
-const FLAGS: FunctionFlags = FunctionFlags::SQLITE_UTF8.union(FunctionFlags::SQLITE_INNOCUOUS);
+pub(super) const FLAGS: FunctionFlags = FunctionFlags::SQLITE_UTF8.union(FunctionFlags::SQLITE_INNOCUOUS);
 
 /// `SQLITE_LIMIT_LENGTH` of every connection, in bytes.
 pub(crate) const LENGTH_MAX: i64 = 1_000_000_000;
@@ -83,7 +83,7 @@ fn total_changes(context: &Context<'_>) -> Result<i64> {
 
 /// Fills `bytes` from the seed of the entry that is being applied. Outside of an entry, the bytes come from SQLite's
 /// generator. Readers keep SQLite's own functions, because a read may return different random numbers on each node.
-fn fill(bytes: &mut [u8]) {
+pub(super) fn fill(bytes: &mut [u8]) {
     if !entry::fill_sql(bytes) {
         for chunk in bytes.chunks_mut(1 << 20) {
             // SAFETY: the buffer has that many bytes.

@@ -48,7 +48,7 @@ mod tests {
     #[test]
     fn every_build_on_every_machine_has_this_fingerprint() {
         let source = "2026-12-07 14:18:39 c63252be05c68d554991a6c822b67595ea358916c16f2c27d1c611000e56a985";
-        let want = format!("{source} options 75f17c54 rules {RULES_VERSION}");
+        let want = format!("{source} options 6a3ae531 rules {RULES_VERSION}");
         assert_eq!(sqlite_fingerprint(), want);
     }
 

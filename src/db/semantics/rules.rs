@@ -14,7 +14,7 @@
 ///
 /// An entry that was written under older rules must keep its result, because a node may have to apply it again with
 /// this program: see [`Rules`].
-pub(crate) const RULES_VERSION: u32 = 13;
+pub(crate) const RULES_VERSION: u32 = 14;
 
 /// What comes before the version of our own rules in a fingerprint.
 pub(crate) const RULES: &str = " rules ";
@@ -34,6 +34,9 @@ const LESS_WORK: u32 = 12;
 
 /// The first rules under which the rows of a statement keep all their reserved rowids.
 const ROWIDS_TOGETHER: u32 = 13;
+
+/// The first rules with the functions of libSQL, and with the undeclared shadow tables of extensions.
+const EXTENDED: u32 = 14;
 
 /// The behaviours that differ between versions of our own rules. An entry must have the same result whenever it is
 /// applied, so the writer follows the rules that the entry was written under. Each field is true in the current rules.
@@ -77,6 +80,11 @@ pub struct Rules {
     /// Whether it is a conflict if another write has taken one of several rowids that a statement has reserved. If
     /// false, that row gets another rowid.
     pub keeps_rowids_together: bool,
+    /// Whether `REGEXP`, `uuid()`, `generate_series()`, `median()` and the percentiles exist without an extension.
+    pub has_added_functions: bool,
+    /// Whether a table counts as a shadow table although its module doesn't declare it. If false, its changes are captured,
+    /// which counts towards the entry's limit on disk space.
+    pub knows_undeclared_shadows: bool,
 }
 
 impl Rules {
@@ -104,6 +112,8 @@ impl Rules {
             keeps_plans: version >= LESS_WORK,
             shares_after_violations: version >= LESS_WORK,
             keeps_rowids_together: version >= ROWIDS_TOGETHER,
+            has_added_functions: version >= EXTENDED,
+            knows_undeclared_shadows: version >= EXTENDED,
         }
     }
 }

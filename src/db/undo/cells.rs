@@ -104,13 +104,16 @@ impl Planner<'_> {
         });
         // A VACUUM may renumber hidden rowids. For a row without a key, the row that has the same rowid now may then be
         // a different one, and must not be merged.
-        let is_known = if self.may_have_other_rowids()? {
+        let may_merge = if pair.stands_for.is_some() {
+            // A module may derive some values of its row from others.
+            "FALSE".into()
+        } else if self.may_have_other_rowids()? {
             about_row(&format!("NOT {}", after.is_anonymous("a")))
         } else {
             "TRUE".into()
         };
         states.run(&format!(
-            "UPDATE main.change AS w SET cells={} WHERE {own} AND (fate={Changed} AND {is_known} OR fate={GoesBack} AND {})",
+            "UPDATE main.change AS w SET cells={} WHERE {own} AND (fate={Changed} AND {may_merge} OR fate={GoesBack} AND {})",
             about_row(&joined(letters)),
             pair.is_updated()
         ))?;

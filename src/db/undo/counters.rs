@@ -38,8 +38,13 @@ impl Planner<'_> {
         let migration = &self.migration;
         let is_complete = !states.exists(&format!("main.change WHERE {CONFLICTS}"))?;
         let mut counters = Vec::new();
-        let tables =
-            states.schema(BEFORE).objects.iter().filter(|table| table.is_stored() && migration.wants(&table.name));
+        let schema = states.schema(BEFORE);
+        // A shadow table goes back only with its virtual table.
+        let is_wanted = |table: &&Object| {
+            let whole = table.owner.as_ref().and_then(|owner| schema.table(owner)).unwrap_or(table);
+            table.is_stored() && migration.wants(&whole.name) && migration.target.has(whole)
+        };
+        let tables = schema.objects.iter().filter(is_wanted);
         for table in
             tables.filter(|table| words(&table.sql).any(|word| word.is("AUTOINCREMENT")) && migration.target.has(table))
         {

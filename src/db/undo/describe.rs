@@ -1,5 +1,8 @@
 //! Reads the schema of a state from `sqlite_schema` and SQLite's pragmas.
 
+use rusqlite::shadows::{self, Owner};
+
+use super::modules::Module;
 use super::schema::{Column, KeyColumn, Object, Schema, Table};
 use super::states::{State, States};
 use super::{Error, Result};
@@ -12,15 +15,14 @@ impl Schema {
             "SELECT type, name, tbl_name, coalesce(sql, ''), coalesce(rootpage, 0) FROM {state}.sqlite_schema \
              WHERE tbl_name NOT LIKE 'sqlite\\_%' ESCAPE '\\' ORDER BY rowid"
         );
-        let shadows = format!("SELECT name FROM pragma_table_list WHERE schema = '{state}' AND type = 'shadow'");
         let mut objects = states.rows(&sql, |row| {
             let (kind, name, table, sql, root) = row.try_into()?;
-            Ok(Object { kind, name, table, sql, root, owner: None })
+            Ok(Object { kind, name, table, sql, root, owner: None, possible_owner: None })
         })?;
-        if objects.iter().any(|object| object.is_table() && !object.is_stored()) {
-            let shadows: Vec<String> = states.rows(&shadows, |row| row.get(0))?;
-            for object in objects.iter_mut().filter(|object| shadows.contains(&object.table)) {
-                object.owner = object.table.rsplit_once('_').map(|(owner, _)| owner.into());
+        for object in &mut objects {
+            match shadows::owner(&states.connection.raw, state, object.table.as_bytes())? {
+                Some(Owner { name, is_certain: true }) => object.owner = Some(name),
+                other => object.possible_owner = other.map(|owner| owner.name),
             }
         }
         Ok(objects.into_iter().collect())
@@ -52,7 +54,8 @@ impl States {
     }
 
     pub(super) fn table(&self, state: State, name: &str) -> Result<Table> {
-        let is_virtual = self.schema(state).table(name).is_some_and(|table| !table.is_stored());
+        let module = self.schema(state).table(name).and_then(Module::of);
+        let is_virtual = module.is_some();
         let found = self.columns(state, name)?;
         let indexes = self.rows(&format!("PRAGMA {state}.index_list({})", identifier(name)), |row| {
             Ok((row.get::<_, String>(1)?, row.get::<_, String>(3)?))
@@ -76,7 +79,12 @@ impl States {
                     .collect();
             }
         }
-        let alias = found.iter().find(|column| column.key_position > 0 && key.is_empty() && !is_virtual);
+        let alias = match module {
+            None => found.iter().find(|column| column.key_position > 0 && key.is_empty()),
+            // sqlite-vec finds and inserts rows only by its first column, which repeats the rowid.
+            Some(Module::Vectors) => found.first(),
+            Some(_) => None,
+        };
         let is_free = |name: &&str| !found.iter().any(|column| column.name.eq_ignore_ascii_case(name));
         let place = match alias.map(|column| &*column.name).or_else(|| ROWID_NAMES.into_iter().find(is_free)) {
             _ if !has_rowid => std::mem::take(&mut key),

@@ -62,7 +62,8 @@ impl<'a> Migration<'a> {
                 None => format!("there is no table {unknown}, neither now nor at this recovery point"),
             }));
         }
-        if let Some(owner) = wanted.iter().find_map(|name| before.table(name).or(after.table(name))?.owner.as_ref()) {
+        let mut owners = wanted.iter().filter_map(|name| before.table(name).or(after.table(name))?.owner.as_ref());
+        if let Some(owner) = owners.find(|owner| !wanted.iter().any(|name| name.eq_ignore_ascii_case(owner))) {
             return Err(Error::Invalid(format!(
                 "name the virtual table {owner}, not a table in which it keeps its data"
             )));

@@ -5,7 +5,7 @@ use std::cell::OnceCell;
 
 use super::fate::Fate;
 use super::migration::Reach;
-use super::schema::{Object, Table};
+use super::schema::{Object, Schema, Table};
 use super::states::{BEFORE, NOW, State};
 use super::{Error, Planner, Result};
 
@@ -34,8 +34,11 @@ pub(super) struct Pair {
     pub after: Option<Table>,
     pub now: Option<Table>,
     pub way: Way,
-    /// If this is a shadow table: the virtual table that keeps its data in it.
+    /// If this is a shadow table that goes back with its virtual table: the name of that table.
     pub owner: Option<String>,
+    /// If this is a shadow table whose rows are reverted in place of those of its virtual table: the name of that table.
+    /// See [`super::modules`].
+    pub stands_for: Option<String>,
     /// Whether the table is rebuilt although later writes have changed it. Their rows are [carried](super::carry) into
     /// the old definition.
     pub carries_rows: bool,
@@ -107,23 +110,28 @@ impl<'a> Planner<'a> {
         let [before, after] = [BEFORE, states.after].map(|state| states.schema(state));
         let mut tables = Vec::new();
         for (old, new) in migration.linked.iter().copied().filter(|(old, _)| old.is_table()) {
-            let is_virtual = |owner: &String| before.table(owner) == after.table(owner);
+            let is_virtual = |owner: &String| before.table(owner) == after.table(owner) && before.shows_its_data(owner);
             let is_covered = old.owner.as_ref().is_some_and(is_virtual) && !old.name.ends_with("_config");
+            // The old rows of a shadow table mean something else under another definition of their virtual table.
+            let stays_redefined =
+                |owner: &Object| has_rows(before, owner) && !after.has(owner) && !migration.is_pending(owner);
+            if old == new && old.owner.as_ref().and_then(|owner| before.table(owner)).is_some_and(stays_redefined) {
+                continue;
+            }
             if old != new && !migration.is_pending(new) && states.schema(NOW).has(old) {
                 tables.push((Some(old), None, Way::Confirm));
             } else if !is_covered {
                 tables.push((Some(old), Some(new), Way::Update));
             }
         }
-        let is_unlinked = |object: &&&Object, side: fn(&(&Object, &Object)) -> *const Object| {
-            object.is_table()
-                && object.content().is_none()
+        let is_unlinked = |object: &&&Object, schema: &Schema, side: fn(&(&Object, &Object)) -> *const Object| {
+            (object.is_stored() || has_rows(schema, object))
                 && !migration.linked.iter().any(|link| side(link) == **object)
         };
         let new: Vec<&Object> =
-            migration.new.iter().filter(|object| is_unlinked(object, |link| link.1)).copied().collect();
+            migration.new.iter().filter(|object| is_unlinked(object, after, |link| link.1)).copied().collect();
         let mut added = new.clone();
-        for old in migration.old.iter().filter(|object| is_unlinked(object, |link| link.0)) {
+        for old in migration.old.iter().filter(|object| is_unlinked(object, before, |link| link.0)) {
             let new = new.iter().copied().find(|new| new.key() == old.key());
             added.retain(|added| Some(*added) != new);
             tables.push(match migration.is_pending(old) {
@@ -137,8 +145,7 @@ impl<'a> Planner<'a> {
         let added = added.into_iter().filter(|new| migration.is_pending(new));
         tables.extend(added.map(|new| (None, Some(new), if new.is_stored() { Way::Rebuild } else { Way::Shadows })));
         for table in before.objects.iter().filter(|table| table.is_table() && !table.is_stored() && after.has(table)) {
-            let has_rows = table.content().is_none() && !before.shadows(&table.name).is_empty();
-            if has_rows && migration.wants(&table.name) {
+            if has_rows(before, table) && before.shows_its_data(&table.name) && migration.wants(&table.name) {
                 tables.push((Some(table), Some(table), Way::Replace));
             }
         }
@@ -166,13 +173,18 @@ impl<'a> Planner<'a> {
             Ok::<_, Error>(table.map(by_rowid))
         };
         let unchanged = new.or(old.filter(|_| matches!(way, Way::Update | Way::Confirm))).filter(|it| present.has(it));
+        let [earlier, later] = [BEFORE, states.after].map(|state| states.schema(state));
+        let owner = old.or(new).and_then(|table| table.owner.clone());
+        let stands_for =
+            owner.clone().filter(|owner| !earlier.shows_its_data(owner) && earlier.table(owner) == later.table(owner));
         let mut pair = Pair {
             number: self.pairs.len(),
             before: describe(BEFORE, old)?,
             after: describe(states.after, new)?,
             now: describe(NOW, unchanged)?,
             way,
-            owner: old.or(new).and_then(|table| table.owner.clone()),
+            owner: owner.filter(|_| stands_for.is_none()),
+            stands_for,
             carries_rows: false,
             new_columns: Vec::new(),
             updated_columns: OnceCell::new(),
@@ -240,6 +252,12 @@ impl<'a> Planner<'a> {
         }
         Ok(Some(pair))
     }
+}
+
+/// Whether `table` is a virtual table that stores rows. Others compute their rows, maybe without end, or show those of
+/// another table.
+fn has_rows(schema: &Schema, table: &Object) -> bool {
+    table.is_table() && table.content().is_none() && !schema.shadows(&table.name).is_empty()
 }
 
 /// Whether `table` is an ordinary table: neither a virtual table, nor a shadow table of one.

@@ -41,7 +41,8 @@ impl Planner<'_> {
         {
             let none = "(SELECT NULL AS p0, NULL AS print WHERE FALSE)";
             let arrived = self.states.differing(result, Some(now))?.unwrap_or(none.into());
-            let placed = format!("SELECT {} {rows} AND NOT {}", pair.rowid(), pair.is_moved());
+            // A moved row may have got the rowid of a row that SQLite has rejected.
+            let placed = format!("SELECT {} {rows} AND NOT {} AND {is_there}", pair.rowid(), pair.is_moved());
             let found =
                 format!("SELECT print, count(*) AS count FROM {arrived} WHERE p0 NOT IN ({placed}) GROUP BY print");
             let moved = format!(

@@ -146,7 +146,7 @@ impl Planner<'_> {
             if counts == Counts::default() {
                 continue;
             }
-            let name = pair.table().name.clone();
+            let name = pair.stands_for.as_ref().unwrap_or(&pair.table().name).clone();
             let columns = pair.table().columns.clone();
             let mut table = TableReport { name, columns, counts, ..TableReport::default() };
             for rows in &going {

@@ -20,6 +20,8 @@ pub(super) struct Object {
     pub root: u32,
     /// If `table` is a shadow table: the virtual table that keeps its data in it.
     pub owner: Option<String>,
+    /// A virtual table of an unknown module that may keep its data in `table`, to judge by their names.
+    pub possible_owner: Option<String>,
 }
 
 /// Identifies an object. Triggers have a namespace of their own, and all other objects share one.
@@ -140,15 +142,11 @@ impl Schema {
         self.get(&object.key()) == Some(object)
     }
 
-    /// Returns the tables in which `owner` may keep data without declaring it, if it is a virtual table of an extension.
-    /// Only their names suggest that, so they may as well belong to the application.
+    /// Returns the tables of which `owner` is the [`Object::possible_owner`].
     pub(super) fn possible_shadows(&self, owner: &str) -> Vec<&Object> {
-        if self.table(owner).and_then(|table| VirtualTable::of(&table.sql)).is_none_or(|table| table.is_built_in()) {
-            return Vec::new();
-        }
-        let prefix = owner.to_ascii_lowercase() + "_";
-        let ordinary = self.objects.iter().filter(|object| object.is_stored() && object.owner.is_none());
-        ordinary.filter(|table| table.key().name.starts_with(&prefix)).collect()
+        let is_possible =
+            |object: &&Object| object.possible_owner.as_ref().is_some_and(|name| name.eq_ignore_ascii_case(owner));
+        self.objects.iter().filter(|object| object.is_table()).filter(is_possible).collect()
     }
 
     /// Returns the tables in which the virtual table `owner` keeps its data.
@@ -261,7 +259,11 @@ impl Table {
 
     fn is_placed(&self, alias: &str, values: impl Iterator<Item = String>) -> String {
         let own = |part: &KeyColumn| if self.has_rowid { part.of(alias) } else { part.collated(alias) };
-        all(self.place.iter().zip(values).map(|(part, value)| format!("{}={value}", own(part))))
+        all(self.place.iter().zip(values).map(|(part, value)| match self.is_virtual {
+            // A module makes the comparison itself, and sqlite-vec takes NULL for 0.
+            true => format!("{value} NOT NULL AND {}={value}", own(part)),
+            false => format!("{}={value}", own(part)),
+        }))
     }
 
     /// The reverse of [`Self::is_at`]: returns the condition that finds the row of a scratch table whose columns

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use rusqlite::types::FromSql;
 use rusqlite::{InterruptHandle, Row, params_from_iter};
 
+use super::modules::Module;
 use super::pages::{ChangedPages, Pages, Unknown};
 pub(super) use super::schema::State;
 use super::schema::{Object, Schema, Table};
@@ -292,7 +293,7 @@ impl States {
         Ok((rows > 0).then_some(name))
     }
 
-    fn definition(&self, table: &Table) -> Option<String> {
+    pub(super) fn definition(&self, table: &Table) -> Option<String> {
         let result = self.result_schema();
         let schema = if table.state == RESULT { &result } else { self.schema(table.state) };
         schema.table(&table.name).map(|table| table.sql.clone())
@@ -349,6 +350,15 @@ impl States {
     /// Returns SQL for a `FROM` that selects those rows `f` of `from` whose pages differ in `to`. Returns `None` if the
     /// pages can't be compared.
     pub(super) fn candidates(&self, from: &Table, to: &Table) -> Result<Option<String>> {
+        if from.is_virtual {
+            let schema = self.schema(if from.state == RESULT { to.state } else { from.state });
+            if schema.module(&from.name) == Some(Module::Vectors) {
+                return self.vector_candidates(from, to);
+            }
+            if schema.table(&format!("{}_content", from.name)).is_none_or(|content| content.owner.is_none()) {
+                return Ok(None);
+            }
+        }
         // A full-text table stores its rows in the shadow table `_content`, under the same rowids.
         let root = |table: &Table| match &self
             .roots(table.state, &(table.name.clone() + if table.is_virtual { "_content" } else { "" }))?[..]

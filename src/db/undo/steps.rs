@@ -27,6 +27,8 @@ impl Planner<'_> {
         }
         self.guard_children(plan)?;
         self.guard_searches(plan)?;
+        self.guard_replaced_modules(plan)?;
+        self.guard_other_modules(plan)?;
         self.guard_feeding_triggers(plan)?;
         self.migration.write(plan)?;
         for (pair, present) in pairs {
@@ -152,8 +154,8 @@ impl Planner<'_> {
                 pair.is_updated()
             );
             let Some(rows) = plan.table(&pair.name(kind), values.len(), &query)? else { return Ok(()) };
+            let values = self.states.inserted_values(table, columns)?;
             let columns = list(columns.iter().map(|name| identifier(name)));
-            let values = numbered("c", values.len());
             plan.write_each(
                 &format!("INSERT OR IGNORE INTO {}({columns}) SELECT {values} FROM {rows}", table.on_node()),
                 &rows,

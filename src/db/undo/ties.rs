@@ -61,17 +61,20 @@ impl Planner<'_> {
                 }
             }
         }
-        for own in self.pairs.iter().filter(|pair| pair.table().is_virtual && pair.way == Way::Replace) {
-            let follower = before.table(&own.table().name).expect("both states have it");
+        for own in &self.pairs {
+            let is_virtual = own.table().is_virtual && own.way == Way::Replace;
+            let name = own.stands_for.as_ref().or(is_virtual.then(|| &own.table().name));
+            let Some(follower) = name.and_then(|name| before.table(name)) else { continue };
             let feeders = feeding([before.feeders(follower), after.feeders(follower)].concat());
             let pairs = list(feeders.iter().chain([&own]).map(|pair| pair.number.to_string()));
-            let rows = format!("main.change WHERE pair IN ({pairs})");
-            // Rows with the same value of `knot` form a group: if one is kept, all are. If the rowids don't show which
+            let rows = format!("main.change w WHERE pair IN ({pairs})");
+            // Rows with the same value of `knot` form a group: if one is kept, all are. If the keys don't show which
             // rows belong together, all rows form one group.
             let knot = match feeders[..] {
                 [] => continue,
-                [feeder] if self.has_same_rowids(own, feeder)? => "coalesce(b0,a0)",
-                _ => "0",
+                [feeder] if self.has_same_rowids(own, feeder)? => "coalesce(b0,a0)".into(),
+                [feeder] if let Some(key) = self.shared_text_key(own, feeder)? => key,
+                _ => "0".to_string(),
             };
             let knots = format!("SELECT id, min(id) OVER (PARTITION BY {knot}) AS first FROM {rows}");
             for ends in ["id, first", "first, id"] {
@@ -115,6 +118,21 @@ impl Planner<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Returns the expression for the key of a row `w` of either table, if the key of each changed row of a `follower` is a
+    /// text that is also the primary key of a changed row of its `feeder`.
+    fn shared_text_key(&self, follower: &Pair, feeder: &Pair) -> Result<Option<String>> {
+        let key = |table: &Option<Table>, side: &str| {
+            let table = table.as_ref()?;
+            let [part] = &(if table.has_rowid { &table.key } else { &table.place })[..] else { return None };
+            Some(format!("(SELECT {} FROM {} o WHERE {})", part.of("o"), table.path(), table.is_at("o", side)))
+        };
+        let (Some(old), Some(new)) = (key(&feeder.before, "w.b"), key(&feeder.after, "w.a")) else { return Ok(None) };
+        let key = format!("iif(w.pair={},coalesce(w.b0,w.a0),coalesce({old},{new}))", follower.number);
+        let keys = |pair: &Pair| format!("SELECT {key} FROM main.change w WHERE w.pair={}", pair.number);
+        let unmatched = format!("({} EXCEPT {} AND typeof({key})='text')", keys(follower), keys(feeder));
+        Ok((!self.states.exists(&unmatched)?).then_some(key))
     }
 
     /// Whether each changed row of a `follower` has the rowid, and one of the values, of a changed row of its `feeder`.

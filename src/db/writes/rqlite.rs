@@ -179,6 +179,9 @@ impl Replay {
         }
         count_commits(&mut connection, CHECKPOINT_FRAMES)?;
         functions::remove_others(&connection, rules.is_v10)?;
+        for switch in [rusqlite::Switch::LacksAddedFunctions, rusqlite::Switch::OnlyDeclaredShadows] {
+            rusqlite::set_switch(&connection.raw, switch, true)?;
+        }
         connection.set_foreign_keys(rules.foreign_keys);
         // These are SQLite's defaults, with which rqlite runs. Our own limit for LIKE patterns is lower.
         for (limit, value) in

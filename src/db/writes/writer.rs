@@ -173,6 +173,8 @@ impl Writer {
                 (Switch::LeavesFreePages, !rules.restores_free_pages),
                 (Switch::ClearsFreedPages, !rules.keeps_freed_pages),
                 (Switch::SamplesParameters, !rules.keeps_plans),
+                (Switch::LacksAddedFunctions, !rules.has_added_functions),
+                (Switch::OnlyDeclaredShadows, !rules.knows_undeclared_shadows),
             ] {
                 rusqlite::set_switch(&self.connection.raw, switch, is_on).map_err(Fault::of)?;
             }

@@ -13,9 +13,6 @@ pub(crate) fn explained(mut text: String, statements: &[String]) -> String {
             text += &statements.iter().find(is_refused).map_or(String::new(), name);
             text += " (a cluster decides this itself)";
         }
-        NodeError::NoRegexp => {
-            text += "; to load a database that uses it, give .restore the database's file instead of its text";
-        }
         NodeError::WritableSchema => text += "; .restore loads dumps with virtual tables",
         _ => {}
     }

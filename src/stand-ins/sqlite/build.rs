@@ -34,8 +34,20 @@ fn main() {
         "LIBSQLITE3_SYS_USE_PKG_CONFIG asks for the system's SQLite, which may compute something else than other nodes: \
          remove it from the environment"
     );
-    let own_c =
-        ["depth.c", "depth.h", "pages.c", "rowids.c", "scans.c", "schema.c", "sqlite.c", "statements.c", "switches.c"];
+    let own_c = [
+        "added.c",
+        "depth.c",
+        "depth.h",
+        "pages.c",
+        "rowids.c",
+        "scans.c",
+        "schema.c",
+        "series.c",
+        "shadows.c",
+        "sqlite.c",
+        "statements.c",
+        "switches.c",
+    ];
     for file in ["build.rs", "changes.rs"].into_iter().chain(own_c) {
         println!("cargo::rerun-if-changed={file}");
     }

@@ -156,6 +156,23 @@ const CHANGES: &[(&str, &str)] = &[
         "(isLegacy==0 || (db->flags & SQLITE_ForeignKeys))",
         "(isLegacy==0 || ((db->flags & SQLITE_ForeignKeys) && !sparesChildren(db)))",
     ),
+    // The added functions can be hidden: see `src/stand-ins/sqlite/added.c`.
+    (
+        "aFunc, zName);\n  while( p ){\n    int score = ",
+        "aFunc, zName);\n  while( p ){\n    int score = !createFlag && isHiddenFunction(db, p) ? 0 : ",
+    ),
+    (
+        "(h, zName);\n    while( p ){\n      int score = ",
+        "(h, zName);\n    while( p ){\n      int score = isHiddenFunction(db, p) ? 0 : ",
+    ),
+    (
+        "      if( pMod && sqlite3VtabEponymousTableInit(",
+        "      pMod = withAddedModules(db, zName, pMod);\n      if( pMod && sqlite3VtabEponymousTableInit(",
+    ),
+    // The quicksort of `median()` takes quadratic time for some inputs, within one step, where nothing can interrupt it.
+    ("  double rPivot; /* The pivot value */", "  double rPivot;\n  rqlite_sort(a, n);\n  return;"),
+    // `PRAGMA table_list` also knows the shadow tables that a module doesn't declare.
+    ("        }else if( pTab->tabFlags & TF_Shadow ){", "        }else if( isShadow(db, pTab) ){"),
 ];
 
 /// Returns SQLite's source with all changes.

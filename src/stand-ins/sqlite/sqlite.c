@@ -43,6 +43,9 @@
 #define HAVE_LOCALTIME_R 1
 #define HAVE_USLEEP 1
 
+/* For median(): see `src/stand-ins/sqlite/added.c`. */
+#define SQLITE_ENABLE_PERCENTILE 1
+
 /* SQLite's default depends on the platform, and SQL can read the value. */
 #define SQLITE_MAX_MMAP_SIZE 0x7fff0000
 
@@ -73,6 +76,7 @@ double rqlite_sqrt(double);
 double rqlite_tan(double);
 double rqlite_tanh(double);
 double rqlite_trunc(double);
+void rqlite_sort(double*, unsigned int);
 #define acos rqlite_acos
 #define acosh rqlite_acosh
 #define asin rqlite_asin
@@ -108,12 +112,11 @@ double rqlite_trunc(double);
 #undef __VERSION__
 #undef __clang_major__
 
-/*
-** The patched source calls these functions, which are defined in `src/stand-ins/sqlite/pages.c`, `src/stand-ins/sqlite/rowids.c` and
-** `src/stand-ins/sqlite/switches.c`.
-*/
+/* The patched source calls these functions, which are defined in the files that are included after it. */
 struct BtShared;
+struct FuncDef;
 struct MemPage;
+struct Module;
 struct Pager;
 struct Parse;
 struct SrcList;
@@ -131,6 +134,9 @@ static int samplesParameters(struct sqlite3*);
 static int chooseRowid(struct Vdbe*, const struct VdbeOp*, struct VdbeCursor*, long long*);
 static int sparesChildren(struct sqlite3*);
 static void deleteRowsBeforeDrop(struct Parse*, struct SrcList*, struct Table*);
+static int isHiddenFunction(struct sqlite3*, struct FuncDef*);
+static struct Module *withAddedModules(struct sqlite3*, const char*, struct Module*);
+static int isShadow(struct sqlite3*, struct Table*);
 #define RQLITE_OPEN_JOURNAL (SQLITE_OPEN_TEMP_JOURNAL | SQLITE_OPEN_READWRITE | SQLITE_OPEN_CREATE | SQLITE_OPEN_EXCLUSIVE \
                              | SQLITE_OPEN_DELETEONCLOSE)
 
@@ -144,6 +150,9 @@ static void deleteRowsBeforeDrop(struct Parse*, struct SrcList*, struct Table*);
 #include "rowids.c"
 #include "statements.c"
 #include "switches.c"
+#include "series.c"
+#include "added.c"
+#include "shadows.c"
 
 /* Sets what changes() and total_changes() return. SQLite itself has such a function only for last_insert_rowid(). */
 void rqlite_set_changes(sqlite3 *db, sqlite3_int64 nChange, sqlite3_int64 nTotal){
@@ -181,12 +190,12 @@ void rqlite_set_next_auto_vacuum(sqlite3 *db, int mode){
 
 /*
 ** For a preupdate hook: returns the name of column n in the table whose row changes, and sets *pIsVirtual if it is a
-** virtual generated column. Returns 0 if there is no such column, and for all columns of a shadow table, in which a
+** virtual generated column. Returns 0 if there is no such column, and for the first column of a shadow table, in which a
 ** virtual table keeps its data.
 */
 const char *rqlite_changed_column(sqlite3 *db, int n, int *pIsVirtual){
   Table *pTab = db->pPreUpdate ? db->pPreUpdate->pTab : 0;
-  if( pTab==0 || !IsOrdinaryTable(pTab) || (pTab->tabFlags & TF_Shadow)!=0 || n>=pTab->nCol ) return 0;
+  if( pTab==0 || !IsOrdinaryTable(pTab) || (n==0 && isChangeOfModule(db)) || n>=pTab->nCol ) return 0;
   *pIsVirtual = (pTab->aCol[n].colFlags & COLFLAG_VIRTUAL)!=0;
   return pTab->aCol[n].zCnName;
 }

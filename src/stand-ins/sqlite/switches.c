@@ -8,6 +8,8 @@
 #define RQLITE_LEAVES_FREE_PAGES    2
 #define RQLITE_CLEARS_FREED_PAGES   4
 #define RQLITE_SAMPLES_PARAMETERS   8
+#define RQLITE_LACKS_ADDED_FUNCTIONS 16
+#define RQLITE_ONLY_DECLARED_SHADOWS 32
 
 /* The name of the connection's client data whose value is the set of switches that are on. */
 #define RQLITE_SWITCHES "rqlite: switches"

@@ -135,7 +135,7 @@ fn file_of_another_program(sql: &str, replacements: &[(&str, &str)]) -> Vec<u8> 
 
 #[test]
 fn what_a_schema_lacks_here_is_named_at_the_load_and_when_it_is_needed() {
-    let schema = "CREATE TABLE users(id TEXT PRIMARY KEY DEFAULT (uuid()), name TEXT COLLATE RTRIM, age);
+    let schema = "CREATE TABLE users(id TEXT PRIMARY KEY DEFAULT (ulid()), name TEXT COLLATE RTRIM, age);
         CREATE TABLE codes(code CHECK (sign(code)));
         CREATE VIRTUAL TABLE words USING fts5(text, tokenize=porter);
         CREATE VIEW slugs AS SELECT slug(fold(name)) FROM users;
@@ -150,7 +150,7 @@ fn what_a_schema_lacks_here_is_named_at_the_load_and_when_it_is_needed() {
             &[("RTRIM", "german"), ("USING rtree", "USING vec0"), ("sign(", "shape("), ("=porter", "=icu")],
         ),
     );
-    for missing in [": german", ": fold, notify, shape, slug, uuid\"", "no such tokenizer: icu", "no such module: vec0"]
+    for missing in [": german", ": fold, notify, shape, slug, ulid\"", "no such tokenizer: icu", "no such module: vec0"]
     {
         assert!(loaded.json()["warnings"].to_string().contains(missing), "{missing}: {}", loaded.text());
     }
@@ -159,7 +159,7 @@ fn what_a_schema_lacks_here_is_named_at_the_load_and_when_it_is_needed() {
     stream.script("BEGIN; INSERT INTO users VALUES ('b', 'Bo', 3); COMMIT");
     assert_eq!(stream.number("SELECT sum(age) FROM users"), Ok(5));
     for (sql, missing) in [
-        ("INSERT INTO users(name) VALUES ('Cy')", "uuid"),
+        ("INSERT INTO users(name) VALUES ('Cy')", "ulid"),
         ("SELECT * FROM users ORDER BY name", "german"),
         ("DELETE FROM users", "notify"),
         ("SELECT * FROM near", "vec0"),

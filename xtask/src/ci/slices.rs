@@ -175,13 +175,14 @@ pub const SLICES: &[Slice] = &[
         name: "clients",
         about: "other people's client libraries, frameworks and validators",
         steps: &[
-            xtask("install the libraries", &["clients", "python", "go", "js", "java"]),
+            xtask("install the libraries", &["clients", "python", "extensions", "go", "js", "java"]),
             tests(
                 "libraries and validators",
                 &[
                     "rqlite::guides::clients",
                     "rqlite::it::api_description::",
                     "rqlite::it::clients::",
+                    "rqlite::it::image_extensions::",
                     "rqlite::it::packaging::the_manifests_are_valid",
                     "no_money_is_lost_in_three_languages_in_a_short_run",
                     "random_tables_of_other_programs",

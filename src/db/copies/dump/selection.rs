@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::schema::{Kind, Object, bytes, query};
+use rusqlite::shadows::owner;
+
+use super::schema::{Kind, Object};
 use crate::SqlError;
 use crate::binding::connection::Connection;
 use rqlite_base::sql::{VirtualTable, words};
@@ -24,22 +26,20 @@ pub(crate) fn select(connection: &Connection, objects: Vec<Object>, named: &[Str
         }
     }
 
-    let shadows = if needed.is_empty() { BTreeSet::new() } else { shadows(connection)? };
+    let mut shadows = Vec::new();
+    for (name, table) in &tables {
+        // A table that only may belong to a virtual table is included too, because one table too many does no harm.
+        shadows.extend(owner(&connection.raw, "main", &table.name)?.map(|owner| (name, key(owner.name.as_bytes()))));
+    }
     let mut followed = BTreeSet::new();
     while let Some(name) = needed.pop() {
         let Some(object) = tables.get(&name).filter(|_| followed.insert(name.clone())) else { continue };
         match object.kind {
             Kind::Virtual => {
                 let definition = VirtualTable::of(&String::from_utf8_lossy(&object.sql));
-                let is_built_in = definition.as_ref().is_some_and(VirtualTable::is_built_in);
                 needed.extend(definition.as_ref().and_then(VirtualTable::source).map(String::from));
-                let is_shadow = |table: &&String| {
-                    let suffix = table.strip_prefix(&name).and_then(|rest| rest.strip_prefix('_'));
-                    // The shadow tables of an extension's module aren't known, so include every table whose name begins
-                    // with the virtual table's name and an underscore.
-                    suffix.is_some_and(|suffix| !is_built_in || (shadows.contains(*table) && !suffix.contains('_')))
-                };
-                selected.extend(tables.keys().filter(is_shadow).cloned());
+                selected
+                    .extend(shadows.iter().filter(|(_, owner)| *owner == name).map(|(shadow, _)| (*shadow).clone()));
             }
             // A full-text index takes its content from this view, so the tables that the view reads are needed too.
             Kind::View => needed.extend(possible_tables(&names(&object.sql)).cloned()),
@@ -52,11 +52,6 @@ pub(crate) fn select(connection: &Connection, objects: Vec<Object>, named: &[Str
 
 fn key(name: &[u8]) -> String {
     String::from_utf8_lossy(name).to_ascii_lowercase()
-}
-
-fn shadows(connection: &Connection) -> Result<BTreeSet<String>, SqlError> {
-    let tables = query(connection, b"PRAGMA main.table_list")?;
-    Ok(tables.iter().filter(|row| bytes(&row[2]) == b"shadow").map(|row| key(bytes(&row[1]))).collect())
 }
 
 /// Returns the words of a query that are in a position where a table name can be. Some of them may be columns instead.

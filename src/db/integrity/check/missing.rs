@@ -10,6 +10,7 @@ use rusqlite::Connection;
 use rusqlite::functions::FunctionFlags;
 
 use super::{CheckError, describe};
+use crate::semantics::regexp;
 use rqlite_base::sql::identifier;
 
 /// What is missing.
@@ -121,9 +122,11 @@ pub(super) fn add_placeholder_function(connection: &Connection, name: &str) -> r
     connection.create_scalar_function(name, -1, flags, |_| Ok(None::<i64>))
 }
 
-/// Whether SQLite's message `why` says that a function or a collation is missing.
+/// Whether SQLite's message `why` says that a function or a collation is missing, or a dialect of REGEXP.
 pub(super) fn is_cause_of(why: &str) -> bool {
-    missing_function(why).is_some() || why.starts_with("no such collation sequence: ")
+    missing_function(why).is_some()
+        || why.starts_with("no such collation sequence: ")
+        || why.starts_with(regexp::UNSUPPORTED)
 }
 
 /// Returns an error if the file has a vector index of libSQL. libSQL stores such an index in separate tables, and

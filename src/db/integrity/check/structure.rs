@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::ffi::{c_char, c_int, c_void};
 
 use rusqlite::scans::{self, Item, Kind};
-use rusqlite::{Connection, PrepFlags, ffi};
+use rusqlite::{Connection, PrepFlags, Switch, ffi};
 
 use super::missing::{self, add_placeholder_function, missing_function};
 use super::{Defect, Findings, display_name, one_line};
@@ -30,7 +30,10 @@ pub(super) fn check(connection: &Connection) -> Result<Findings, Defect> {
     // SQLite doesn't say which CHECK constraint has failed, so each one is evaluated by itself.
     connection.execute_batch("PRAGMA ignore_check_constraints=ON")?;
     let items = scans::items(connection)?;
+    // A generated column may be meant for an application's own REGEXP, and fail with ours.
+    rusqlite::set_switch(connection, Switch::LacksAddedFunctions, true)?;
     check_without_constraints(connection, &items, &mut findings)?;
+    rusqlite::set_switch(connection, Switch::LacksAddedFunctions, false)?;
     for item in items.iter().filter(|item| item.kind == Kind::Check) {
         check_constraint(connection, item, &mut findings)?;
     }
@@ -75,7 +78,7 @@ pub(super) fn fail(complaint: String) -> Result<(), Defect> {
 }
 
 /// Runs `quick_check` while CHECK constraints are ignored. Applications and the `sqlite3` shell have functions of their
-/// own, such as REGEXP. If a generated column uses such a function, SQLite can prepare the check of its table only
+/// own. If a generated column uses such a function, SQLite can prepare the check of its table only
 /// after a placeholder is registered.
 fn check_without_constraints(connection: &Connection, items: &[Item], findings: &mut Findings) -> Result<(), Defect> {
     let generated = items.iter().filter(|item| item.kind == Kind::VirtualColumn && item.is_computed);

@@ -10,6 +10,7 @@ mod math;
 pub mod pages;
 pub mod rowids;
 pub mod scans;
+pub mod shadows;
 pub mod statements;
 
 use std::ffi::{CStr, c_char, c_int, c_uint};
@@ -30,6 +31,9 @@ unsafe extern "C" {
     fn rqlite_is_connecting(db: *mut ffi::sqlite3) -> c_int;
     /// In `src/stand-ins/sqlite/switches.c`.
     fn rqlite_set_switch(db: *mut ffi::sqlite3, bit: c_int, is_on: c_int) -> c_int;
+    /// In `src/stand-ins/sqlite/added.c`.
+    fn rqlite_has_function(db: *mut ffi::sqlite3, name: *const c_char, arguments: c_int) -> c_int;
+    fn rqlite_mark_as_added(db: *mut ffi::sqlite3, name: *const c_char, arguments: c_int);
     /// In `src/stand-ins/sqlite/schema.c`.
     fn rqlite_settle_schema(db: *mut ffi::sqlite3, is_disordered: c_int) -> c_int;
     fn rqlite_describe_schema(db: *mut ffi::sqlite3) -> *mut c_char;
@@ -78,6 +82,27 @@ pub enum Switch {
     ClearsFreedPages = 4,
     /// The planner compares the values of parameters with the samples in `sqlite_stat4`, as in an unchanged SQLite.
     SamplesParameters = 8,
+    /// The functions of `src/stand-ins/sqlite/added.c` don't exist.
+    LacksAddedFunctions = 16,
+    /// `PRAGMA table_list` and [`changed_columns`] know only the shadow tables that a module declares.
+    OnlyDeclaredShadows = 32,
+}
+
+/// Lets `create` define an added function (`src/stand-ins/sqlite/added.c`), unless an extension has defined it.
+pub fn add_function(
+    connection: &Connection,
+    name: &CStr,
+    arguments: c_int,
+    create: impl FnOnce(&CStr, c_int) -> Result<()>,
+) -> Result<()> {
+    // SAFETY: the connection is open, and the name ends with a zero byte.
+    unsafe {
+        if rqlite_has_function(connection.handle(), name.as_ptr(), arguments) == 0 {
+            create(name, arguments)?;
+            rqlite_mark_as_added(connection.handle(), name.as_ptr(), arguments);
+        }
+    }
+    Ok(())
 }
 
 /// Sets a switch. Statements that are already prepared may keep the old behaviour.
