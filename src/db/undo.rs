@@ -20,7 +20,8 @@
 //!   differ.
 //! - [`migration`] finds what differs in the schema, [`pairs`] which tables differ, and [`rows`] which rows. Each row
 //!   gets a [`fate`].
-//! - [`modules`] says how the rows of a virtual table are reverted.
+//! - [`modules`] says how the rows of a virtual table are reverted, and [`module_guards`] when they can't be.
+//!   [`vectors`] has what is special about sqlite-vec.
 //! - [`locate`] finds these rows in `now`, and [`cells`] and [`carry`] merge them with later writes.
 //! - [`foreign_keys`], [`search`] and [`ties`] find the rows that depend on each other. If a row is kept,
 //!   [`dependents`] also keeps the rows that depend on it. [`counters`] restores the counters of AUTOINCREMENT.
@@ -42,6 +43,7 @@ mod foreign_keys;
 mod late;
 mod locate;
 mod migration;
+mod module_guards;
 mod modules;
 mod pages;
 mod pairs;
@@ -54,6 +56,7 @@ mod search;
 mod states;
 mod steps;
 mod ties;
+mod vectors;
 
 #[cfg(test)]
 mod tests;
