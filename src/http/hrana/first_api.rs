@@ -45,7 +45,8 @@ impl Element for Query {
 }
 
 impl Element for Plain {
-    const BYTES: usize = Argument::BYTES;
+    /// The memory of an [`Argument`] is partly reserved for its JSON, which is far shorter here.
+    const BYTES: usize = 2 * Argument::BYTES;
 }
 
 fn statement(sql: impl Into<String>) -> Statement {
