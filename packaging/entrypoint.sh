@@ -41,7 +41,7 @@ read_flags() {
             raft-addr) RAFT_ADDR=$value ;;
             raft-adv-addr) RAFT_ADV_ADDR=$value ;;
             node-id) NODE_ID=$value ;;
-            backup | auto-backup | auto-restore) BACKUP= ;;
+            backup | auto-backup | auto-restore | follow) BACKUP= ;;
             # These run no node, and take no data directory.
             auto-backup-test | drill | history | prune | restore-from) is_task=yes ;;
         esac

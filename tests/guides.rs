@@ -136,6 +136,12 @@ fn disaster_recovery() {
 
 #[test]
 #[cfg_attr(not(has_programs), ignore = "needs curl and other programs: `cargo xtask test` runs it")]
+fn standby() {
+    check("docs/guide/standby.md");
+}
+
+#[test]
+#[cfg_attr(not(has_programs), ignore = "needs curl and other programs: `cargo xtask test` runs it")]
 fn past() {
     check("docs/guide/time-travel-and-undo.md");
 }

@@ -171,6 +171,14 @@ groups:
         annotations:
           summary: "Objects of the log archive of cluster {{ or $labels.cluster $labels.job }} were removed or damaged"
           runbook: docs/guide/troubleshooting.md#the-log-archive-has-a-gap
+      - alert: RqliteStandbyBehind
+        expr: max without (kind) (rqlite_problem{kind="standby_stalled"} or rqlite_problem{kind="standby_behind"}) == 1
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The standby {{ $labels.instance }} may lack writes of production"
+          runbook: docs/guide/troubleshooting.md#standbys
       - alert: RqliteFlagIgnored
         expr: rqlite_problem{kind="flag_ignored"} == 1
         for: 5m

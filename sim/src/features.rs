@@ -25,6 +25,7 @@ const ALL: &[Feature] = &[
     ("timestamped backups", |options, _| options.storage.is_some_and(|storage| storage.is_timestamped)),
     ("encrypted backups", |options, _| options.storage.is_some_and(|storage| storage.is_encrypted)),
     ("shared store", |_, reached| reached.count(Event::NeighbourCluster) > 0),
+    ("standby", |_, reached| reached.count(Event::StandbyRead) > 0),
     ("disaster", |_, reached| reached.count(Event::Disaster) > 0),
     ("takeover", |options, _| options.origin == Origin::Rqlite),
     ("upgrade", |_, reached| reached.count(Event::AllNodesUpgraded) > 0),
@@ -44,6 +45,8 @@ const APART: &[(&str, &str)] = &[
     ("CDC", "full disks"),
     // The older version can't take over a data directory of rqlite.
     ("takeover", "upgrade"),
+    // A standby stands still while two clusters write. `sim/tests/it/standby.rs` has that case.
+    ("shared store", "standby"),
 ];
 
 /// Returns each pair of features that can occur, and whether this run has used both.

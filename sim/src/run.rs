@@ -4,6 +4,7 @@ mod cluster;
 mod exercises;
 mod final_checks;
 mod phases;
+mod standby;
 mod takeover;
 
 use std::backtrace::Backtrace;
@@ -88,11 +89,19 @@ async fn play(driver: driver::Driver, mut options: Options, clusters: Clusters) 
     let mut main = clusters.start(&driver, &options, predecessor.as_ref().map(takeover::Rqlite::heritage));
     predecessor.iter().for_each(|rqlite| rqlite.leave_files(&main.machines));
     clusters.serve(&driver, &main);
+    let standby = clusters.start_standby(&driver, &options);
+    main.standby.clone_from(&standby);
     if options.disaster.is_some() {
         main.work(&driver).await;
+        if let Some(standby) = standby.as_ref().filter(|standby| standby.is_to_be_promoted()) {
+            let result = standby.take_over(&main.shared).await;
+            standby.shared.history().record_check(result);
+            return;
+        }
         options = options.successor();
         let heritage = main.heritage_after_disaster(&mut options);
         main = clusters.start(&driver, &options, Some(heritage));
+        main.standby = standby;
         clusters.serve(&driver, &main);
     }
     let neighbour = async {

@@ -6,6 +6,7 @@
 //! | [`leader`] | runs both while this node leads |
 //! | [`manifest`], [`lineage`] | record which backups exist, and decide whose a recovery takes |
 //! | [`recovery`] | makes a database from the object store, and starts a cluster with it |
+//! | [`standby`] | keeps a database up to date from the log archive, and makes it production |
 //! | [`past`], [`operator`] | answer clients about the past, and operators about the backups |
 //! | [`access`] | reads and writes single objects |
 
@@ -19,6 +20,7 @@ pub mod manifest;
 mod operator;
 mod past;
 pub mod recovery;
+pub mod standby;
 
 // The groups only order the files. Other crates name a module without its group.
 pub use access::store_errors;

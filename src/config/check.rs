@@ -48,7 +48,7 @@ const TASKS: [&str; 8] = [
 /// One of the [`TASKS`] does ignore the flags that configure a node, and the data directory, because scripts and the
 /// container's entrypoint pass them to every invocation.
 pub(crate) fn mode(args: &Arguments) -> Result<(), Error> {
-    let is_set = |name: &&str| FLAGS.iter().any(|flag| flag.name == *name && args.value(name) != flag.default.value());
+    let is_set = |name: &&str| is_set(args, name);
     // An empty `-at` counts as given, because it most likely comes from a shell variable that wasn't set.
     let has_time = args.0.given("at").is_some();
     let restores_node = args.has("auto-restore") && !TASKS.iter().any(is_set);
@@ -78,6 +78,22 @@ pub(crate) fn backup(args: &Arguments) -> Result<(), Error> {
         args.has("backup") && (args.has("auto-backup") || args.has("auto-restore")),
         "-backup stands for both -auto-backup and -auto-restore; give either that flag or those two",
     )
+}
+
+pub(crate) fn follow(args: &Arguments) -> Result<(), Error> {
+    refuse(args.0.given("follow").is_some() && !args.has("follow"), "-follow is empty")?;
+    refuse(args.duration("follow-delay") < Duration::ZERO, "-follow-delay must not be negative")?;
+    refuse(is_set(args, "follow-delay") && !args.has("follow"), "-follow-delay needs -follow")?;
+    for name in ["backup", "auto-restore", "join", "bootstrap-expect", "disco-mode", "raft-non-voter"] {
+        let why =
+            format!("-{name} cannot be used with -follow; once the standby is promoted, replace -follow with -backup");
+        refuse(args.has("follow") && is_set(args, name), why)?;
+    }
+    Ok(())
+}
+
+fn is_set(args: &Arguments, name: &str) -> bool {
+    FLAGS.iter().any(|flag| flag.name == name && args.value(name) != flag.default.value())
 }
 
 /// Checks the timeouts after which dead nodes are removed. An explicit zero is an error, although zero is the default.

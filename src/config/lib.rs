@@ -106,6 +106,9 @@ pub struct Config {
     pub restore_at: Option<String>,
     /// Whether both come from `-backup`, so that a new cluster starts empty if the store is.
     pub has_backup_flag: bool,
+    /// The store that a standby follows, and how far it stays behind.
+    pub follow: Option<PathBuf>,
+    pub follow_delay: std::time::Duration,
     pub profiles: Profiles,
 }
 
@@ -334,6 +337,7 @@ fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
 
     let backup = args.has("backup").then(|| store(cwd, args.text("backup")));
     check::backup(args)?;
+    check::follow(args)?;
     if data_dir.contains("://") {
         return Err(Error::Fatal("the last argument is the data directory; a URL goes after -backup".into()));
     }
@@ -428,6 +432,8 @@ fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
         auto_restore: backup.filter(|_| !args.flag("raft-non-voter")).or(args.optional("auto-restore")),
         restore_at: args.optional("at"),
         has_backup_flag: args.has("backup"),
+        follow: args.has("follow").then(|| store(cwd, args.text("follow"))),
+        follow_delay: args.duration("follow-delay").to_std(),
         profiles: Profiles {
             cpu: args.optional("cpu-profile"),
             memory: args.optional("mem-profile"),

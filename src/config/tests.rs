@@ -71,6 +71,8 @@ fn a_bare_directory_gets_the_defaults() {
         auto_restore: None,
         restore_at: None,
         has_backup_flag: false,
+        follow: None,
+        follow_delay: std::time::Duration::ZERO,
         profiles: Profiles::default(),
     };
     assert_eq!(config("node.1"), want);

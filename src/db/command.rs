@@ -23,6 +23,7 @@ pub use generated::{
     LoadContent, Parameter, Recompute, Restore, RowCounts, Settings, Statement, Step, StreamState, Transaction,
 };
 pub use generated::{DutyRecord, Outline, Rowids, Saved, Undo, Vacuum, VacuumPlace, command::Kind, parameter::Value};
+use rqlite_base::format_version;
 pub use statements::{Borrowed, Execute, Statements};
 
 /// Maximum size in bytes of a request's body with SQL statements. It is defined here because limits in several crates
@@ -36,6 +37,8 @@ const FIRST_KIND: u32 = 10;
 const CHOICES: [u32; 3] = [20, 21, 26];
 /// Those of [`LoadChunk`] and [`LoadCommit`].
 const LOAD_PARTS: [u32; 2] = [14, 15];
+/// Those of [`Settings`] and [`Recompute`].
+const VERSIONED: [u32; 2] = [12, 20];
 
 /// Returns the field number of an encoded command's kind. This is much faster than decoding the command.
 fn kind_number(mut command: &[u8]) -> Option<u32> {
@@ -51,6 +54,16 @@ fn kind_number(mut command: &[u8]) -> Option<u32> {
 /// Whether the encoded `command` decides which nodes have the authoritative database.
 pub fn chooses_database(command: &[u8]) -> bool {
     kind_number(command).is_some_and(|kind| CHOICES.contains(&kind))
+}
+
+/// Whether the encoded `command` raises the format version beyond what this program knows.
+pub fn needs_later_release(command: &Bytes) -> bool {
+    let kind = kind_number(command).filter(|kind| VERSIONED.contains(kind));
+    match kind.and_then(|_| Command::decode(command.clone()).ok()?.kind) {
+        Some(Kind::Settings(settings)) => settings.format_version > Some(format_version::LATEST),
+        Some(Kind::Recompute(recompute)) => recompute.format_version > format_version::LATEST,
+        _ => false,
+    }
 }
 
 fn part_of_load(command: &Bytes) -> Option<Command> {

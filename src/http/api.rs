@@ -254,6 +254,11 @@ impl Call {
         Ok(&self.open()?.store)
     }
 
+    /// Fails on a standby, which has neither a leader nor a log.
+    pub(crate) fn refuse_on_standby(&self) -> Result<(), Failure> {
+        if self.api.standby().is_some() { Err(rqlite_store::Error::Standby.into()) } else { Ok(()) }
+    }
+
     /// Returns a handle to the store that records the client as the author of its writes.
     pub(crate) fn writer(&self) -> Result<Store, Failure> {
         Ok(self.store()?.on_behalf_of(self.author(self.route.permissions)))

@@ -15,6 +15,7 @@ pub mod memory;
 
 mod examine;
 mod problem;
+mod standby;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -13,6 +13,7 @@ use super::hrana::streams::Streams;
 use super::middleware::memory::{Memory, Reservation};
 use rqlite_auth::Auth;
 use rqlite_backup::backups::AutoBackups;
+use rqlite_backup::standby::Standby;
 use rqlite_backup::time_travel::TimeTravelCache;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{UnixTime, World};
@@ -68,12 +69,19 @@ pub struct Open {
     pub cdc: Option<Arc<Delivery>>,
     /// Automatic backups, if they are configured. They are replaced when their configuration changes.
     pub backups: watch::Receiver<Option<Arc<AutoBackups>>>,
+    /// Set if the node has started as a standby.
+    pub standby: Option<Arc<Standby>>,
 }
 
 impl Api {
     /// Returns the store once it is open.
     pub(crate) fn store(&self) -> Option<&Store> {
         self.open.get().map(|open| &open.store)
+    }
+
+    /// Returns the standby, until it is promoted.
+    pub fn standby(&self) -> Option<&Arc<Standby>> {
+        self.open.get().filter(|open| open.store.is_standby())?.standby.as_ref()
     }
 
     /// Returns the automatic backups, if there are any.

@@ -80,6 +80,8 @@ pub struct Applied {
     pub times: Times,
     /// The loads that the archive has yet to store as base backups, the oldest first.
     pub unarchived_loads: Arc<[proto::UnarchivedLoad]>,
+    /// Set on a standby, whose other fields are those of the cluster that it follows.
+    pub following: Option<proto::Following>,
 }
 
 /// Times of entries, in milliseconds since 1970. Each is 0 if there is no such entry, and before format version 9.
@@ -206,6 +208,7 @@ impl From<&Applied> for proto::Applied {
             unsaved_ms: applied.times.unsaved_ms,
             restored_ms: applied.times.restored_ms,
             unarchived_loads: applied.unarchived_loads.to_vec(),
+            following: applied.following.clone(),
         }
     }
 }
@@ -251,6 +254,7 @@ impl TryFrom<proto::Applied> for Applied {
                 restored_ms: message.restored_ms,
             },
             unarchived_loads: message.unarchived_loads.into(),
+            following: message.following,
         })
     }
 }
@@ -295,6 +299,7 @@ mod tests {
             duties: [DutyRecord { ran_ms: 16, ..DutyRecord::default() }].into(),
             times: Times { scheduled_ms: 17, unsaved_ms: 18, restored_ms: 19 },
             unarchived_loads: [proto::UnarchivedLoad { index: 20, ..Default::default() }].into(),
+            following: Some(proto::Following { shown_index: 21, ..Default::default() }),
         };
         assert_eq!(Applied::decode(&applied.encode()).unwrap(), applied);
     }

@@ -10,6 +10,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use openraft::EntryPayload;
 use prost::Message;
 
+use super::attestation::IndexedDigest;
 use super::convert::log_id;
 use super::outcomes::Outcome;
 use super::types::{Entry, LogId, Payload, proto};
@@ -58,9 +59,15 @@ impl Archived {
 
     /// Encodes the head, which precedes the command's bytes.
     pub fn head(&self, outcome: Outcome) -> Vec<u8> {
+        self.head_with(outcome, None)
+    }
+
+    /// Encodes a head that also has a `digest` of the leader.
+    pub fn head_with(&self, outcome: Outcome, digest: Option<IndexedDigest>) -> Vec<u8> {
+        let digest = digest.map(Into::into);
         let command_bytes = self.command.as_ref().map(|command| command.len() as u64);
         let id = log_id(self.term, self.index);
-        let mut head = proto::ArchivedEntry { log_id: Some((&id).into()), command_bytes, ..Default::default() };
+        let mut head = proto::ArchivedEntry { log_id: Some((&id).into()), command_bytes, digest, ..Default::default() };
         match outcome {
             Outcome::Unknown => {}
             Outcome::Rows { changed, deleted } => {
@@ -86,6 +93,7 @@ pub struct Decoder {
     /// Bytes of the last command that are still to be discarded.
     surplus: usize,
     outcome: Outcome,
+    digest: Option<IndexedDigest>,
 }
 
 impl Decoder {
@@ -109,6 +117,11 @@ impl Decoder {
     /// Returns the outcome of the entry that [`Decoder::take`] returned last.
     pub fn outcome(&self) -> Outcome {
         self.outcome
+    }
+
+    /// Returns the leader's digest, if an entry so far has had one.
+    pub fn digest(&self) -> Option<IndexedDigest> {
+        self.digest
     }
 
     /// Returns the next entry, or `None` if it isn't complete yet.
@@ -138,6 +151,7 @@ impl Decoder {
             Some(changed) => Outcome::Rows { changed, deleted: head.rows_deleted },
             None => Outcome::Unknown,
         };
+        self.digest = head.digest.as_ref().and_then(IndexedDigest::read).or(self.digest);
         self.head = None;
         let here = (whole - length).min(self.buffer.len());
         self.buffer.advance(here);

@@ -79,6 +79,11 @@ impl Attestation {
         self.state().recent.back().copied()
     }
 
+    /// The oldest digest that is still known, from the entry at `index` on.
+    pub fn first_from(&self, index: u64) -> Option<IndexedDigest> {
+        self.state().recent.iter().find(|mark| mark.index >= index).copied()
+    }
+
     /// The digest that the leader asks for, if this node has it.
     pub fn wanted(&self) -> Option<IndexedDigest> {
         let state = self.state();

@@ -32,7 +32,7 @@ use super::own_name::OwnName;
 use super::snapshot::{SendError, SnapshotSender};
 use super::state::{RaftState, Role};
 use super::state_machine::{OnFatal, StateMachine};
-use super::types::{CommittedLeaderId, Membership, Node, NodeId, Payload, StoredMembership, TypeConfig};
+use super::types::{CommittedLeaderId, Membership, Node, NodeId, Payload, StoredMembership, TypeConfig, Vote};
 use rqlite_base::world::{Lane, World};
 use rqlite_peer as peer;
 
@@ -328,6 +328,14 @@ impl Raft {
             Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(false),
             Err(error) => Err(Error::Membership(error.into())),
         }
+    }
+
+    /// Tells a Raft that has no cluster yet of the last checkpoint, with its members. A start finds that by itself.
+    pub async fn begin_at_checkpoint(&self) -> Result<(), Error> {
+        // A running openraft takes a state only from a leader. No node has the empty id.
+        let leader = Vote::new_committed(1, NodeId::from(""));
+        self.core.install_full_snapshot(leader, self.state_machine.last_checkpoint().await).await?;
+        Ok(())
     }
 
     /// Replaces the membership `current` with `next`. Returns false if the caller has to retry, because the membership

@@ -20,6 +20,7 @@ mod capture;
 mod check;
 mod command;
 mod passed_over;
+mod standby;
 mod steps;
 pub mod transaction;
 
@@ -253,7 +254,10 @@ impl Machine {
         let open_load = self.open_load();
         let state = || applied.encode();
         let connection = self.database.writer().connection();
-        connection.inspect(|connection| chaos.applied(&Look { index, origin, connection, state: &state, open_load }));
+        connection.inspect(|connection| {
+            let look = Look { index, origin, connection, state: &state, open_load };
+            if applied.following.is_some() { chaos.restored(&look) } else { chaos.applied(&look) }
+        });
     }
 
     /// The replicated state as of the last applied entry.
@@ -713,6 +717,15 @@ impl Machine {
         if self.applied.fingerprint.is_empty() { &self.written_for } else { &self.applied.fingerprint }
     }
 
+    /// Puts a replicated state into effect that has replaced the previous one as a whole.
+    fn follow_applied(&mut self) -> Result<(), Fault> {
+        self.cluster.set(self.applied.cluster_info());
+        self.set_foreign_keys(self.applied.foreign_keys);
+        self.database.writer().set_next_auto_vacuum(self.applied.next_auto_vacuum);
+        self.follow_rules()?;
+        self.set_capture()
+    }
+
     /// Makes the prepared file at `staged` the database, and `applied` the replicated state that belongs to it.
     fn replace(&mut self, staged: &Path, applied: Applied, replacement: Replacement) -> Result<(), Fault> {
         self.sync_changes()?;
@@ -724,11 +737,7 @@ impl Machine {
         self.last_checkpoint = self.applied.clone();
         self.assert_checkpoint_is_stored();
         self.wal_bytes = 0;
-        self.cluster.set(self.applied.cluster_info());
-        self.set_foreign_keys(self.applied.foreign_keys);
-        self.database.writer().set_next_auto_vacuum(self.applied.next_auto_vacuum);
-        self.follow_rules()?;
-        self.set_capture()?;
+        self.follow_applied()?;
         self.current.set_generation(self.database.generation());
         self.is_vacuum_unfinished = false;
         self.observe(None);

@@ -53,7 +53,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        let applied = self.machine.call(|machine| machine.applied().clone()).await;
+        let applied = self.machine.call(|machine| for_raft(machine.applied())).await;
         Ok((applied.last_applied, applied.membership))
     }
 
@@ -73,7 +73,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn install_snapshot(&mut self, meta: &SnapshotMetaOf<TypeConfig>, snapshot: SnapshotData) -> io::Result<()> {
         let SnapshotData::Received(staged) = snapshot else {
-            unreachable!("openraft installs only received snapshots");
+            // A promoted standby has this state already.
+            self.log.allow_purge(meta.last_log_id);
+            return Ok(());
         };
         let Staged { file, changes, applied, requests } = *staged;
         let index = applied.last_applied.map_or(0, |id| id.index);
@@ -92,6 +94,11 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(&mut self) -> io::Result<Option<Snapshot>> {
         Ok(Some(self.last_checkpoint().await).filter(|snapshot| snapshot.meta.last_log_id.is_some()))
     }
+}
+
+/// Returns the state that Raft is told of. That of a standby belongs to the log of another cluster.
+fn for_raft(applied: &Applied) -> Applied {
+    if applied.following.is_some() { Applied::default() } else { applied.clone() }
 }
 
 /// Records the Hrana requests whose writes a snapshot contains. Those writes are committed, so the record is correct
@@ -217,9 +224,9 @@ impl StateMachine {
     }
 
     /// Describes the last checkpoint for openraft, which may then purge the log up to there.
-    async fn last_checkpoint(&self) -> Snapshot {
+    pub(crate) async fn last_checkpoint(&self) -> Snapshot {
         let Applied { last_applied, membership, .. } =
-            self.machine.call(|machine| machine.last_checkpoint().clone()).await;
+            self.machine.call(|machine| for_raft(machine.last_checkpoint())).await;
         self.log.allow_purge(last_applied);
         let meta = SnapshotMetaOf::<TypeConfig> { last_log_id: last_applied, last_membership: membership };
         Snapshot { meta, snapshot: SnapshotData::Own }

@@ -6,6 +6,7 @@ mod backups;
 mod directory;
 mod ignored_flags;
 mod inputs;
+mod standby;
 mod summary;
 
 use std::fmt::Display;
@@ -26,6 +27,7 @@ pub use inputs::{check_inputs, check_ports};
 use crate::auth::{Auth, Credentials};
 use crate::backup::Inheritance;
 use crate::backup::auto_restore::{self, Restore};
+use crate::backup::standby::Standby;
 use crate::backup::{self, Auto};
 use crate::cdc::{Cdc, Delivery};
 use crate::cluster;
@@ -139,12 +141,15 @@ fn reported<E: Display>(variant: fn(String) -> Error) -> impl Fn(E) -> Error {
 /// nodes.
 pub fn run(
     world: World,
-    config: Config,
+    mut config: Config,
     stop: watch::Receiver<bool>,
     announce: Box<dyn FnOnce(&str) + Send>,
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
-        let auto = inputs::read_auto(&world, &config)?;
+        let auto = match inputs::read_auto(&world, &config)? {
+            None => standby::default_backups(&world, &mut config)?,
+            given => given,
+        };
         run_with(world, config, auto, auto_restore::Error::to_string, stop, announce).await
     })
 }
@@ -160,8 +165,20 @@ async fn run_with(
     announce: Box<dyn FnOnce(&str) + Send>,
 ) -> Result<(), Error> {
     let node_id = directory::node_id(&world, &config);
-    let Inputs { backups, cdc, metrics, reporter, https, nodes, node_rejection, auth, discovery, extensions, warnings } =
-        Inputs::read(&world, &Config { node_id: node_id.clone(), ..config.clone() }, auto.as_ref())?;
+    let Inputs {
+        backups,
+        cdc,
+        follow,
+        metrics,
+        reporter,
+        https,
+        nodes,
+        node_rejection,
+        auth,
+        discovery,
+        extensions,
+        warnings,
+    } = Inputs::read(&world, &Config { node_id: node_id.clone(), ..config.clone() }, auto.as_ref())?;
     warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
     if let Some(reporter) = &reporter {
         spawn(reporter.clone().watch());
@@ -235,7 +252,7 @@ async fn run_with(
     let opened = async {
         wait_for_space(&world, &config, &api).await;
         let own = directory.insert(locked.take_over(&nodes, &config, &mut *peers, &api).await?);
-        open(&world, &nodes, &config, &api, own, (auto, backups, cdc), shares.reads).await
+        open(&world, &nodes, &config, &api, own, Services { auto, backups, cdc, follow }, shares.reads).await
     };
     let (store, restore) = tokio::select! {
         biased;
@@ -255,6 +272,25 @@ async fn run_with(
         }
     };
     let Open { queue, cluster: client, .. } = api.open.get().expect("the store is open");
+    let mut announce = Some(announce);
+    let mut announce = || announce.take().into_iter().for_each(|announce| announce(&config.http_adv));
+    if let Some(standby) = api.standby() {
+        announce();
+        let [_, access] = &summary;
+        tracing::info!("this node is a standby, which answers only reads until it is promoted");
+        tracing::info!("{access}");
+        tokio::select! {
+            biased;
+            why = store.failed() => return only_read(&store, client, &config, &api, stop_requested(stop), why).await,
+            () = stop_requested(stop.clone()) => {
+                drop(http_open);
+                let _ = serving.await;
+                store.close().await;
+                return Ok(());
+            }
+            () = standby.run() => {}
+        }
+    }
     let closing = watch::Sender::new(false);
     spawn(peer::server::serve(peers, server(&world, &store, client, &config, &api, closing.clone()), shares.peers));
     spawn(cluster::find_leader::watch(store.clone(), client.clone(), config.cluster.join.clone()));
@@ -303,7 +339,7 @@ async fn run_with(
         store.close().await;
         return Err(Error::Clustering(error.to_string()));
     }
-    announce(&config.http_adv);
+    announce();
     summary.iter().for_each(|line| tracing::info!("{line}"));
     let without_backup = async {
         if let Some(restore) = restore
@@ -484,13 +520,30 @@ fn credentials(config: &Config, auth: &Auth) -> Option<Credentials> {
     }
 }
 
+/// The settings of the optional parts of a node.
+struct Services {
+    auto: Option<Auto>,
+    backups: Option<Reloaded<backups::Settings>>,
+    cdc: Option<Cdc>,
+    follow: Option<backup::standby::Settings>,
+}
+
+/// Starts a `task` of a cluster's member. On a standby, it begins with the promotion.
+fn spawn_as_member(store: &Store, task: impl Future<Output = ()> + Send + 'static) {
+    let (database, task) = (store.standby().clone(), task.boxed());
+    spawn(async move {
+        database.wait_for_promotion().await;
+        task.await
+    });
+}
+
 async fn open(
     world: &World,
     nodes: &World,
     config: &Config,
     api: &Arc<Api>,
     own: &mut directory::Own,
-    (auto, backups, cdc): (Option<Auto>, Option<Reloaded<backups::Settings>>, Option<Cdc>),
+    Services { auto, backups, cdc, follow }: Services,
     reads_max: usize,
 ) -> Result<(Store, Option<Restore>), Error> {
     let takeover = own.takeover();
@@ -559,6 +612,7 @@ async fn open(
         reap: config.reap.clone(),
         skipped_entries: config.skipped_entries.clone(),
         awaits_backup,
+        follows: follow.is_some(),
         takeover,
         startup_blocker: api.not_ready_reason.clone(),
         metrics: api.metrics.clone(),
@@ -576,22 +630,22 @@ async fn open(
     if let Some(request) = auto.as_ref().and_then(|auto| ignored_flags::RestoreRequest::of(config, auto, own)) {
         spawn(request.watch(api.clone(), store.clone()));
     }
-    spawn(leader::watch(store.clone()));
-    spawn(sqlite_upgrade::watch(store.clone()));
+    spawn_as_member(&store, leader::watch(store.clone()));
+    spawn_as_member(&store, sqlite_upgrade::watch(store.clone()));
     spawn(timing::send_heartbeats(store.clone()));
     spawn(timing::hold_elections(store.clone()));
     spawn(store::give_way::watch(store.clone()));
     spawn(store::reach::watch(store.clone()));
     spawn(members::promote::promote(store.clone()));
-    spawn(settings::watch(store.clone()));
+    spawn_as_member(&store, settings::watch(store.clone()));
     spawn(reap::watch(store.clone()));
     if config.retires {
-        spawn(retire::watch(store.clone()));
+        spawn_as_member(&store, retire::watch(store.clone()));
     }
     spawn(checkpoint::watch(store.clone()));
-    spawn(store.schedule().clone().watch());
-    spawn(maintenance::watch(store.clone()));
-    spawn(attest::watch(store.clone()));
+    spawn_as_member(&store, store.schedule().clone().watch());
+    spawn_as_member(&store, maintenance::watch(store.clone()));
+    spawn_as_member(&store, attest::watch(store.clone()));
     spawn(store::damage::watch(store.clone()));
     spawn(store::backup::watch(store.clone()));
     let client = cluster::Client::new(store.members().client().clone(), credentials(config, &api.auth));
@@ -600,10 +654,11 @@ async fn open(
     let queue = Queue::start(store.clone(), client.clone(), options, first, api.metrics.clone());
     let cdc = cdc.map(|cdc| Arc::new(Delivery::new(world, &store, cdc, &config.node_id, &api.metrics)));
     let (running, shown) = watch::channel(None);
-    let open = Open { store: store.clone(), queue, cluster: client.clone(), cdc: cdc.clone(), backups: shown };
+    let standby = follow.map(|settings| Arc::new(Standby::new(world, &store, settings, config.follow_delay)));
+    let open = Open { store: store.clone(), queue, cluster: client.clone(), cdc: cdc.clone(), backups: shown, standby };
     assert!(api.open.set(open).is_ok(), "the store is opened once");
     if let Some(cdc) = cdc {
-        spawn(cdc.watch());
+        spawn_as_member(&store, cdc.watch());
     }
     let inheritance = Inheritance::default();
     if let Some(settings) = backups {
@@ -611,7 +666,10 @@ async fn open(
         let store = store.clone();
         let metrics = api.metrics.clone();
         let begins_with = own.data_dir.begins_with().into();
-        spawn(backups::run(world, store, metrics, settings, running, begins_with, inheritance.clone()));
+        spawn_as_member(
+            &store.clone(),
+            backups::run(world, store, metrics, settings, running, begins_with, inheritance.clone()),
+        );
     }
     let Some(Auto { http, recovered, .. }) = auto else { return Ok((store, None)) };
     let restore = restore.filter(|_| awaits_backup).map(|settings| {

@@ -99,7 +99,7 @@ const GROUPS: &[(&str, &[Command])] = &[
         command!(".stepdown", "[NODEID]", "Instruct the leader to stepdown, optionally specifying new Leader node", async cluster::stepdown),
         command!(".remove", "NODEID", "Remove node NODEID from the cluster", async cluster::remove),
         command!(".attest", "", "Compare the whole content of all nodes", async cluster::attest),
-        command!(".promote", "", "Make this cluster the one that recoveries take, and set other clusters in its store aside", async promote::promote),
+        command!(".promote", "[force]", "Make this standby or cluster production, and set other clusters in its store aside", async promote::promote),
         command!(".snapshot", "[TRAILINGLOGS]", "Request a Raft snapshot and log truncation on connected node", async cluster::snapshot),
         command!(".reap", "", "Request a snapshot reap on connected node", async cluster::reap),
         command!(".extensions", "", "Show loaded SQLite extensions", async cluster::extensions),

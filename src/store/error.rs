@@ -30,6 +30,17 @@ pub enum Error {
     /// The write was not done, because the log had no room for it in time.
     #[error("timed out enqueuing operation")]
     EnqueueTimeout,
+    #[error(
+        "this node is a standby, which only reads its own copy; send the request to production, or promote this node"
+    )]
+    Standby,
+    #[error(
+        "this node is a standby, which may lack the latest writes; read with level=none, and limit the age with freshness"
+    )]
+    StandbyLevel,
+    /// `-follow` was given for the data of a cluster, or left out for that of a standby.
+    #[error("{0}")]
+    WrongRole(&'static str),
     /// A queue or pool is full.
     #[error("too busy")]
     TooBusy,
@@ -159,9 +170,11 @@ impl Error {
     /// Whether opening the store fails for a reason that more disk space doesn't change.
     pub fn is_permanent(&self) -> bool {
         match self {
-            Self::Incomplete { .. } | Self::InUse { .. } | Self::Recovery(_) | Self::Start(StartError::Applied(_)) => {
-                true
-            }
+            Self::WrongRole(_)
+            | Self::Incomplete { .. }
+            | Self::InUse { .. }
+            | Self::Recovery(_)
+            | Self::Start(StartError::Applied(_)) => true,
             Self::Start(StartError::Database(error)) => {
                 matches!(error, OpenError::Foreign { .. })
             }

@@ -25,7 +25,7 @@ mod upkeep;
 
 // The groups only order the files. Other crates name a module without its group.
 pub use leadership::{gate, give_way, leader, reach, role, timing};
-pub use lifecycle::{status, takeover};
+pub use lifecycle::{standby, status, takeover};
 pub use membership::{members, reap, recovery, retire, settings, sqlite_upgrade};
 pub use past::{archive, changes, course, ids, origin, points, replay, time_travel, timeline, writes};
 pub use statements::{
@@ -91,6 +91,8 @@ pub struct Options {
     /// Whether the cluster starts from a backup (`-auto-restore`). Until the backup is loaded, the leader answers no
     /// reads and accepts no writes.
     pub awaits_backup: bool,
+    /// Whether the node is a standby (`-follow`), unless it has been promoted.
+    pub follows: bool,
     /// Set if the data directory is being taken over from rqlite.
     pub takeover: Option<takeover::Takeover>,
     pub startup_blocker: StartupBlocker,
@@ -155,6 +157,11 @@ impl Store {
     /// See [`consistency::Consistency::is_ready`].
     pub fn is_ready(&self) -> bool {
         self.parts.consistency.is_ready()
+    }
+
+    /// See [`consistency::Consistency::is_standby`].
+    pub fn is_standby(&self) -> bool {
+        self.parts.consistency.is_standby()
     }
 
     /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has skipped no entry.

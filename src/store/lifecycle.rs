@@ -4,5 +4,6 @@ pub(crate) mod close;
 pub(crate) mod fatal;
 pub(crate) mod open;
 pub(crate) mod parts;
+pub mod standby;
 pub mod status;
 pub mod takeover;

@@ -12,6 +12,7 @@ pub(crate) mod proposer;
 pub mod query;
 pub mod request;
 pub(crate) mod shared_answer;
+pub(crate) mod standby_reads;
 pub mod stream;
 pub mod transaction;
 pub mod write_lock;

@@ -385,3 +385,15 @@ tests:
         eval_time: 6m
         exp_samples:
           - {labels: '{alertname="RqliteFlagIgnored", cluster="a", severity="warning"}', value: 1}
+
+  - name: a standby is behind
+    interval: 1m
+    input_series:
+      - {series: 'up{job="rqlite", cluster="a", instance="a1"}', values: 1x20}
+      - {series: 'rqlite_ready{job="rqlite", cluster="a", instance="a1"}', values: 1x20}
+      - {series: 'rqlite_problem{job="rqlite", cluster="a", instance="a1", kind="standby_behind"}', values: 1x20}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{alertname="RqliteStandbyBehind", cluster="a", severity="warning"}', value: 1}

@@ -37,7 +37,8 @@ const EXPECTED: &[(&str, &[&str])] = &[
 ];
 
 /// The alerts that only the cases for `promtool` cause.
-const ONLY_IN_CASES: [&str; 4] = ["RqliteDiskSlow", "RqliteFlagIgnored", "RqliteLinkSlow", "RqliteRecoveryInDoubt"];
+const ONLY_IN_CASES: [&str; 5] =
+    ["RqliteDiskSlow", "RqliteFlagIgnored", "RqliteLinkSlow", "RqliteRecoveryInDoubt", "RqliteStandbyBehind"];
 
 const CASES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/it/alert_cases.yaml");
 

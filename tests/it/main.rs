@@ -124,6 +124,7 @@ mod rqlite_examples;
 mod schedule;
 mod shared_stores;
 mod shell;
+mod standby;
 mod store_differences;
 mod streams;
 mod takeover;

@@ -105,6 +105,8 @@ pub struct Options {
     /// If the run has a neighbour, where its initial data comes from. A neighbour is a second cluster with the same
     /// backup settings.
     pub neighbour: Option<Origin>,
+    /// Whether a standby follows the log archive, if there is one; see [`Options::standby`].
+    pub has_standby: bool,
     /// The object store for automatic backups. `None`: the run has no automatic backups.
     pub storage: Option<Storage>,
     /// A disk failure that is armed from the start. Such a run is short, and has no other faults.
@@ -227,6 +229,7 @@ impl Options {
             version: Version::CURRENT,
             origin: Origin::Empty,
             disaster: None,
+            has_standby: false,
             neighbour: None,
             storage: Storage::draw(Random::new(seed).fork("storage")),
             only_failure: None,
@@ -313,6 +316,7 @@ impl Options {
         let Some(storage) = &mut self.storage else { return self };
         self.disaster = random.chance(1, 3).then(|| Duration::from_millis(random.between(5_000, 30_000)));
         self.neighbour = random.chance(1, 4).then(|| random.one_of([Origin::Empty, Origin::Store]));
+        self.has_standby = self.neighbour.is_none() && random.chance(3, 4);
         if self.disaster.is_some() || self.neighbour.is_some() {
             // Don't let the object store lose objects: the other cluster's restore would rightly fail if one was
             // missing.
@@ -373,6 +377,22 @@ impl Options {
             storage: self.storage.map(|storage| Storage { at: "latest", adopts: false, ..storage }),
             neighbour: None,
             ..self.forked("neighbour")
+        })
+    }
+
+    /// The options of the standby. Its flags are those of production, with `-follow`.
+    pub fn standby(&self) -> Option<Self> {
+        let storage = self.storage.filter(|storage| self.has_standby && storage.archive_ms.is_some())?;
+        let delay =
+            Random::new(self.seed).fork("delay").one_of(["-follow-delay=0s", "-follow-delay=0s", "-follow-delay=3s"]);
+        Some(Self {
+            origin: Origin::Empty,
+            node: Node { flags: [self.node.flags, &["-follow=/backup.json", delay]].concat().leak(), ..self.node },
+            disk_bytes: None,
+            cluster: Cluster::default(),
+            delivers_changes: false,
+            storage: Some(Storage { at: "latest", adopts: false, ..storage }),
+            ..self.forked("standby")
         })
     }
 

@@ -34,6 +34,7 @@ const PARTS: &[Part] = &[
     ("takeover", |options| options.origin = Origin::Empty),
     ("disaster", |options| options.disaster = None),
     ("neighbour", |options| options.neighbour = None),
+    ("standby", |options| options.has_standby = false),
     ("reads", |options| options.workload.reads = 0),
     ("backups", |options| options.workload.backups = 0),
     ("loads", |options| options.workload.loads = 0),

@@ -67,7 +67,7 @@ mod tests {
     /// The flags and settings that runs use, but that don't come from the tables above.
     const DRAWN_ELSEWHERE: &str = "
         -auto-backup -auto-restore -bootstrap-expect -cdc-config -disco-mode -http-addr -http-adv-addr -join -join-as -join-attempts
-        -join-interval -node-ca-cert -node-cert -node-id -node-key -node-verify-client -node-verify-server-name -raft-addr
+        -follow -follow-delay -join-interval -node-ca-cert -node-cert -node-id -node-key -node-verify-client -node-verify-server-name -raft-addr
         -raft-adv-addr -raft-apply-timeout -raft-commit-timeout -raft-election-timeout -raft-heartbeat-timeout
         -raft-leader-lease-timeout -raft-non-voter -raft-snap -raft-snap-int -raft-snap-wal-size
         version type sub interval history history.every history.base_every history.keep history.keep_hourly history.renew_after

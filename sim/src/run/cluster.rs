@@ -11,6 +11,7 @@ use rqlite::world::runtime::scope;
 use super::exercises::Exercises;
 use super::final_checks;
 use super::phases::Phases;
+use super::standby::Standby;
 use crate::checks::invariants::{model, warnings};
 use crate::checks::operations::Index;
 use crate::clients::http::{Client, HTTP_PORT};
@@ -39,6 +40,7 @@ pub struct Clusters {
     /// The history of the rqlite cluster whose files the first cluster takes over. That cluster isn't simulated.
     outsider: Shared,
     store: Option<Store>,
+    standby: Rc<RefCell<Option<Rc<Standby>>>>,
     is_seeded: bool,
     log: NodeLogs,
 }
@@ -56,6 +58,7 @@ pub struct Heritage {
 pub struct Cluster {
     pub shared: Shared,
     pub machines: Vec<Machine>,
+    pub standby: Option<Rc<Standby>>,
     options: Options,
     spare: Option<Machine>,
     nemesis: Rc<RefCell<Nemesis>>,
@@ -72,7 +75,7 @@ impl Clusters {
         let weather = Random::new(options.seed).fork("weather");
         let store = options.storage.map(|storage| Store::new(storage, weather, &outsider));
         store.iter().filter(|_| options.has_backup_of_rqlite()).for_each(Store::put_backup_of_rqlite);
-        Self { all: Rc::default(), outsider, store, is_seeded, log }
+        Self { all: Rc::default(), standby: Rc::default(), outsider, store, is_seeded, log }
     }
 
     pub fn outsider(&self) -> Shared {
@@ -107,9 +110,19 @@ impl Clusters {
         let options = options.clone();
         let store = self.store.clone();
         let log = self.log.clone();
-        let cluster = Cluster { shared, machines, options, spare, nemesis, store, heritage, main: None, log };
+        let cluster =
+            Cluster { shared, machines, options, spare, nemesis, store, heritage, main: None, standby: None, log };
         self.all.borrow_mut().push(cluster.clone());
         cluster
+    }
+
+    /// Starts the standby of a run, if it has one.
+    pub fn start_standby(&self, driver: &Driver, options: &Options) -> Option<Rc<Standby>> {
+        let options = options.standby()?;
+        let shared = self.outsider.of_another_cluster();
+        shared.history().prepare(2 * OPERATIONS, true, options.has_flag("-fk"));
+        let standby = Rc::new(Standby::start(driver, options, shared, self.is_seeded));
+        Some(self.standby.borrow_mut().insert(standby).clone())
     }
 
     /// Starts the object store and the CDC endpoint. From now on their faults follow the phases of `main`.
@@ -134,6 +147,10 @@ impl Clusters {
             let has_lag = self.all.borrow()[0].options.storage.as_ref().is_some_and(|storage| storage.lag_ms > 0);
             self.log.warnings().iter().try_for_each(|warning| warnings::check(warning, has_lost, has_lag))?;
         }
+        if let Some(Standby { shared, .. }) = self.standby.borrow().as_deref() {
+            shared.history().violation().map_or(Ok(()), Err)?;
+            model::judge(&mut shared.history(), &shared.scratch)?;
+        }
         for Cluster { shared, heritage, .. } in self.all.borrow().iter().rev() {
             // A lost cluster has no hook any more that would end the run at a violation.
             shared.history().violation().map_or(Ok(()), Err)?;
@@ -151,6 +168,7 @@ impl Clusters {
         let mut reached = Reached::default();
         let mut faults = Vec::new();
         let all = self.all.borrow();
+        self.standby.borrow().iter().for_each(|standby| reached.merge(&standby.shared.history().reached));
         for Cluster { shared, machines, options, nemesis, .. } in all.iter() {
             reached.merge(&shared.history().reached);
             faults.extend(nemesis.borrow().names().cloned());
@@ -258,8 +276,15 @@ impl Cluster {
             shared,
         };
         let choices = random("exercises");
+        if let Some(standby) = &self.standby {
+            add("standby", standby.accompany(shared).boxed_local());
+        }
         let checks = async move {
             check.await;
+            if let Some(standby) = self.standby.as_ref().filter(|_| !shared.is_lost()) {
+                let result = standby.check_catches_up(options, shared).await;
+                shared.history().record_check(result);
+            }
             if is_drawn && !shared.is_lost() && shared.history().violation().is_none() {
                 shared.trace.line(format_args!("phase of the exercises"));
                 let result = exercises.run(choices).await;

@@ -26,13 +26,13 @@ use crate::plan::options::Options;
 use crate::random::Random;
 use crate::world::log::NodeLogs;
 
-const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// Longest wait for something that the cluster has to do by itself.
-const WAIT_MAX: Duration = Duration::from_secs(90);
+pub(super) const WAIT_MAX: Duration = Duration::from_secs(90);
 
 /// The result of an exercise. The error is the violation.
-type Checked<T = ()> = Result<T, String>;
+pub(super) type Checked<T = ()> = Result<T, String>;
 
 /// A cluster that has passed its final checks.
 pub struct Exercises<'a> {
@@ -126,7 +126,7 @@ impl<'a> Exercises<'a> {
 }
 
 /// Waits until `is_done`, or returns the `violation` after [`WAIT_MAX`].
-async fn wait_until(violation: &str, mut is_done: impl AsyncFnMut() -> bool) -> Checked {
+pub(super) async fn wait_until(violation: &str, mut is_done: impl AsyncFnMut() -> bool) -> Checked {
     let deadline = Instant::now() + WAIT_MAX;
     while !is_done().await {
         if Instant::now() > deadline {

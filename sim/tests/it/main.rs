@@ -69,6 +69,7 @@ mod single_port;
 mod single_store;
 mod slow_disk;
 mod stalled_snapshot;
+mod standby;
 mod store_outage;
 mod store_traffic;
 mod takeover;

@@ -116,6 +116,7 @@ impl SingleStore {
             reap: Default::default(),
             skipped_entries: Vec::new(),
             awaits_backup: false,
+            follows: false,
             takeover: None,
             startup_blocker: Default::default(),
             metrics: Default::default(),

@@ -17,7 +17,7 @@ use crate::access::unpack::Error;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::encrypted::{NO_KEY, is_encrypted};
 use rqlite_objects::{self as objects, Bucket, Content, ListedObject, Listing, Location};
-use rqlite_store::archive::{Archived, BaseBackup, Decoder};
+use rqlite_store::archive::{Archived, BaseBackup, Decoder, IndexedDigest};
 use rqlite_store::points::{DatedEntry, EntryId};
 use rqlite_store::writes::{Outcome, READ_BYTES_MAX};
 
@@ -424,6 +424,10 @@ impl SegmentReader {
     /// Makes the reader truncate large commands, so that it needs little memory.
     pub(crate) fn truncating(self) -> Self {
         Self { step_bytes: INFLATE_BYTES, decoder: Decoder::cutting(READ_BYTES_MAX), ..self }
+    }
+
+    pub(crate) fn digest(&self) -> Option<IndexedDigest> {
+        self.decoder.digest()
     }
 
     pub(crate) fn outcome(&self) -> Outcome {

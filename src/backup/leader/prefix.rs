@@ -26,10 +26,10 @@ use rqlite_store::points::TimelineEntry;
 
 /// The heartbeat is rewritten as often as backups are made, within these limits.
 const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_secs(1);
-const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(55);
+pub(crate) const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_secs(55);
 
 /// The name is free if the heartbeat stays the same for this long. That is longer than a restart or a short outage.
-const FREE_AFTER: Duration = Duration::from_secs(5 * 60);
+pub(crate) const FREE_AFTER: Duration = Duration::from_secs(5 * 60);
 
 /// That time after a leader with other members has stopped cleanly. One of them may be about to take over.
 const HAND_OVER_TIME: Duration = Duration::from_secs(30);
@@ -65,6 +65,11 @@ pub(crate) fn heartbeat_name(name: &str) -> String {
 pub(crate) fn last_change(labels: &Labels) -> Option<(TimelineEntry, UnixTime)> {
     let entry = TimelineEntry { timeline: labels.get(TIMELINE)?.clone(), index: labels.get(CHANGED)?.parse().ok()? };
     Some((entry, identity::time(labels)?))
+}
+
+/// If the holder has stopped, returns for how long another node of its cluster may still take over.
+pub(crate) fn released_after(labels: &Labels) -> Option<Duration> {
+    labels.get(RELEASED)?.parse().ok().map(Duration::from_secs)
 }
 
 /// Returns the address of a node that still runs in the cluster whose heartbeat is beside the backups of `name`.
@@ -249,7 +254,7 @@ impl Prefix {
             Some(holder) if view.record.is_set_aside(holder) => Holder::Nobody,
             None => Holder::Nobody,
             Some(_) => {
-                let released = labels.get(RELEASED).and_then(|seconds| seconds.parse().ok()).map(Duration::from_secs);
+                let released = released_after(&labels);
                 let has_changed = watch.seen.take_if(|(seen, _)| *seen != labels).is_some();
                 if has_changed && released.is_none() && !view.record.ran_beside.contains(&view.leader.cluster) {
                     *view = self

@@ -107,11 +107,9 @@ impl Record {
     /// Adds a source, and returns its position.
     fn begin(&mut self, leader: &Leader, place: &Place) -> usize {
         // A promotion since the recovery is the later decision.
-        let is_overruled = leader.origin.chosen.as_ref().is_some_and(|chosen| self.is_set_aside(chosen));
-        if self.sources_of(&leader.cluster).next().is_none() && !is_overruled {
-            let passed_over =
-                self.sources.iter_mut().filter(|source| leader.origin.passed_over.contains(&source.cluster));
-            passed_over.for_each(|source| source.status = Status::SetAside);
+        let has_chosen = leader.origin.chosen.as_ref().is_some_and(|chosen| !self.is_set_aside(chosen));
+        if self.sources_of(&leader.cluster).next().is_none() && has_chosen {
+            self.pass_over(&leader.origin);
         }
         // Each attempt at a first base backup has a timeline of its own. This process has given its earlier ones up.
         if matches!(place, Place::Timeline(_)) {
@@ -122,6 +120,14 @@ impl Record {
         let chosen = leader.origin.chosen.clone();
         self.sources.push(Source { chosen, ..Source::new(leader.cluster.clone(), place.clone()) });
         self.sources.len() - 1
+    }
+
+    /// Sets aside the clusters that `origin` has passed over. Returns whether that changes anything.
+    fn pass_over(&mut self, origin: &Origin) -> bool {
+        let passed_over = self.sources.iter_mut().filter(|source| origin.passed_over.contains(&source.cluster));
+        let before: Vec<_> =
+            passed_over.map(|source| std::mem::replace(&mut source.status, Status::SetAside)).collect();
+        before.iter().any(|status| *status != Status::SetAside)
     }
 
     /// Notes that `place` has the entries of `leader` up to `last`.
@@ -140,6 +146,10 @@ impl Record {
         // Other leaders watch only the record. They must learn of the first write that they lack.
         let others = self.open().filter(|source| source.writer != leader.process).map(Source::announced);
         is_due |= others.into_iter().any(|other| other.contains(&before) && !other.contains(&now));
+        // A promoted standby waits with this until it has uploaded something, or no source would have the newest writes.
+        if leader.origin.is_promotion() && leader.role != Role::SetAside {
+            is_due |= self.pass_over(&leader.origin);
+        }
         if leader.role == Role::Current {
             let is_contained = |source: &&mut Source| {
                 let is_own = source.cluster == leader.cluster && source.place == Place::Backups;

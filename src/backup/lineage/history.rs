@@ -100,6 +100,13 @@ impl History {
         writes
     }
 
+    /// Returns the marks by which the origin of another cluster names the state after `entry`.
+    pub(crate) fn marks(&self, entry: EntryId) -> Vec<Mark> {
+        let writes = self.at(entry);
+        let runs = [&self.log].into_iter().chain(writes.last.as_ref().map(|last| &last.run));
+        runs.filter_map(|run| writes.of_run(run).cloned()).collect()
+    }
+
     /// Whether this history reads an upload up to `index` in the same way as the `newer` one.
     pub(crate) fn covers(&self, newer: &Self, index: u64) -> bool {
         let runs = self.runs.last().zip(newer.runs.last());

@@ -121,9 +121,7 @@ impl Source {
 
     /// Returns the [`Origin::marks`] of a cluster that is recovered from this source.
     pub(crate) fn marks(&self) -> Vec<Mark> {
-        let writes = self.restorable().unwrap_or_default();
-        let runs = [&self.history.log].into_iter().chain(writes.last.as_ref().map(|last| &last.run));
-        runs.filter_map(|run| writes.of_run(run).cloned()).collect()
+        self.found.as_ref().map_or_else(Vec::new, |found| self.history.marks(found.last))
     }
 }
 
@@ -147,6 +145,10 @@ impl Record {
         self.sources.iter().rfind(|source| source.place == Place::Backups && source.reached.is_some())
     }
 
+    pub(crate) fn source_of(&self, timeline: &str) -> Option<&Source> {
+        self.sources.iter().find(|source| source.timeline().is_some_and(|id| **id == *timeline))
+    }
+
     pub(crate) fn position(&self, cluster: &ClusterId, place: &Place) -> Option<usize> {
         self.sources.iter().rposition(|source| source.cluster == *cluster && source.place == *place)
     }
@@ -166,7 +168,7 @@ impl Record {
     /// Finds the state that an origin names only by a recovery point, or by the checksum of a file.
     fn look_up(&self, origin: &Origin) -> Writes {
         let of_point = origin.end.as_ref().and_then(|end| {
-            let source = self.sources.iter().find(|source| source.timeline().is_some_and(|id| **id == end.timeline))?;
+            let source = self.source_of(&end.timeline)?;
             Some(source.history.at(EntryId { term: source.reached?.term, index: end.index }))
         });
         let is_file = |found: &Found| found.sha256.as_ref() == Some(&origin.sha256);

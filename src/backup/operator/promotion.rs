@@ -7,7 +7,7 @@ use crate::full::memory::AutoBackups;
 use crate::leader::round_error::RoundError;
 use crate::lineage::candidates::Candidate;
 use crate::lineage::evidence::Evidence;
-use crate::lineage::record::Record;
+use crate::lineage::record::{Record, Status};
 use crate::lineage::rule::{Role, ends};
 use crate::recovery::full_backup;
 
@@ -36,6 +36,26 @@ impl AutoBackups {
                 Some("another cluster was promoted, so a recovery would lack the writes of this one".into())
             }
         }
+    }
+
+    /// If this cluster is a promoted standby, says how to get the writes that only its former production has.
+    pub fn left_behind(&self) -> Option<String> {
+        let view = self.age().and(self.recorder.view()).filter(|view| view.leader.origin.is_promotion())?;
+        let manifest = &self.keeper.known()?.manifest;
+        let source = view.record.sources.iter().rfind(|source| {
+            let is_passed_over =
+                source.status == Status::SetAside && view.leader.origin.passed_over.contains(&source.cluster);
+            is_passed_over
+                && source.timeline().is_some()
+                && manifest.timeline_for(source).is_some()
+                && !view.leader.writes.contains(&source.announced())
+        })?;
+        let (cluster, timeline) = (&source.cluster, source.timeline()?);
+        Some(format!(
+            "the former production, cluster {cluster}, has writes that this promoted standby lacks, and may still be \
+             running. They are set aside in timeline {timeline} until retention removes it: rqlited -history shows its \
+             last entry, and rqlited -restore-from with -at {timeline}/INDEX restores that"
+        ))
     }
 
     /// Returns a message if the location has lost all backups of this cluster, and nobody has accepted that.

@@ -29,6 +29,8 @@ pub(crate) struct Newest {
     pub origin: Origin,
     /// See [`super::Recovered::warnings`].
     pub warnings: Vec<String>,
+    /// What the choice was made from.
+    pub record: Record,
 }
 
 impl Newest {
@@ -116,7 +118,7 @@ impl Newest {
         let is_readable = tail.as_ref().is_some_and(|tail| tail.last.is_ok());
         let has_same = are_equal && is_readable && other.is_some_and(|other| other.cluster == source.cluster);
         let kind = if is_timeline && !has_same { RecoverySource::Archive } else { RecoverySource::Backup };
-        Self { backup, tail, source: kind, are_equal, writes, origin, warnings }
+        Self { backup, tail, source: kind, are_equal, writes, origin, warnings, record: evidence.record.clone() }
     }
 }
 

@@ -167,11 +167,21 @@ impl Database {
     pub fn replace_applied(&mut self, applied: &[u8]) -> Result<(), Fault> {
         let is_usable = self.condition == Condition::Usable;
         assert!(self.is_clean() || !is_usable, "the replicated state is replaced in the middle of a checkpoint");
-        self.write_state(DbState { applied: applied.to_vec().into(), ..self.state.clone() })?;
+        self.amend_applied(applied)?;
         if is_usable {
             self.tell_past();
         }
         Ok(())
+    }
+
+    /// Replaces the stored replicated state by one of the same entry. This also works in the middle of a checkpoint.
+    pub fn amend_applied(&mut self, applied: &[u8]) -> Result<(), Fault> {
+        self.write_state(DbState { applied: applied.to_vec().into(), ..self.state.clone() })
+    }
+
+    /// Lets the recent past begin at the last checkpoint, because no log leads there from the earlier ones.
+    pub fn forget_past(&self) {
+        self.past.iter().for_each(|past| past.replaced(past.draw_id(), None, false, || self.tell_past()));
     }
 
     /// Records that reading the data directory requires format version `level` from now on.

@@ -12,6 +12,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Waits until this node has applied every acknowledged write. Returns false if that takes longer than `limit`.
 pub(super) async fn catch_up(call: &Call, limit: Duration) -> Result<bool, Failure> {
+    call.refuse_on_standby()?;
     let store = call.store()?;
     let synced =
         timeout(limit, async { store.consistency().catch_up(confirmed_index(call, store, limit).await, limit).await });

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::memory::{ELECTION_WINDOW, Memory};
 use super::problem::{self as kind, Problem, Remedy, Subject, Wait};
+use super::standby;
 use crate::state::Api;
 use rqlite_backup::backups::{AutoBackups, Upkeep};
 use rqlite_base::go;
@@ -57,8 +58,12 @@ pub(super) fn examine(api: &Api, memory: &mut Memory, has_stepped_down: bool) ->
     let blocker = api.not_ready_reason.get();
     let mut found = Vec::new();
     if let Some(store) = api.store() {
-        found.extend(service(store, memory, blocker, has_stepped_down));
-        found.extend(damage(api, store));
+        if let Some(standby) = api.standby() {
+            found.extend(standby::examine(store, standby.report(), blocker));
+        } else {
+            found.extend(service(store, memory, blocker, has_stepped_down));
+            found.extend(damage(api, store));
+        }
         found.extend(damaged_recovery(store));
         found.extend(memory.is_unreadable.then(|| {
             let lines = "[+]leader ok\n[+]store ok\n[+]db not ok: (the database can't be opened, [])";
@@ -277,10 +282,12 @@ fn repair(api: &Api, store: &Store, memory: &mut Memory) -> Option<Problem> {
         memory.repairs = repairs;
         memory.repaired_at = (!is_kept).then(Instant::now);
     }
-    let text = "the data of this node was wrong, and was replaced by that of another node: check its disk and memory";
+    let source = if store.is_standby() { "a base backup" } else { "another node" };
+    let text =
+        format!("the data of this node was wrong, and was replaced by that of {source}: check its disk and memory");
     let text = match memory.repaired_at {
         _ if is_kept => format!("{text}, then remove the old file {}", file.display()),
-        Some(at) if at.elapsed() < REPAIR_REPORTED => text.into(),
+        Some(at) if at.elapsed() < REPAIR_REPORTED => text,
         _ => return None,
     };
     Some(Problem::new(&kind::REPAIRED, text).about(Subject::Repair(repairs)))
@@ -289,7 +296,12 @@ fn repair(api: &Api, store: &Store, memory: &mut Memory) -> Option<Problem> {
 fn low_disk(api: &Api, store: &Store) -> Option<Problem> {
     let free = store.free_space().bytes().ok()?;
     let vacuums = api.backups().is_some_and(|backups| backups.job.settings.vacuum);
-    let (need, purpose) = space_needed(store.free_space().database_bytes(), vacuums, store.members().list().len() > 1);
+    let (need, purpose) = space_needed(
+        store.free_space().database_bytes(),
+        vacuums,
+        store.members().list().len() > 1 || store.is_standby(),
+    );
+    let purpose = if store.is_standby() { "the change to another base backup" } else { purpose };
     let mut text = format!("the disk of {} has only {} free", api.config.data_dir.display(), friendly(free));
     if free < need {
         text += &format!(", and {purpose} needs about {}", friendly(need));
@@ -417,6 +429,7 @@ fn backups(backups: Option<&AutoBackups>) -> Vec<Problem> {
     let removal = backups.upkeep_error(Upkeep::Removal).or(of_archive(Upkeep::Removal));
     found.extend(removal.map(|text| Problem::new(&kind::CLEANUP_FAILS, text).logged()));
     found.extend(backups.conflict().map(|text| Problem::new(&kind::NOT_CURRENT, text)));
+    found.extend(backups.left_behind().map(|text| Problem::new(&kind::LEFT_BEHIND, text)));
     found.extend(backups.lost_store().map(|text| Problem::new(&kind::STORE_LOST, text)));
     found.extend(
         damaged.map(|why| {

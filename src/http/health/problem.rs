@@ -70,6 +70,9 @@ kinds! {
     CLEANUP_FAILS = "cleanup_fails", Warning, "old-backups-arent-removed", Some("old backups are removed again");
     NOT_CURRENT = "backups_not_current", Warning, "a-recovery-wouldnt-take-this-cluster", Some("a recovery would take this cluster");
     STORE_LOST = "backup_store_lost", Error, "the-store-has-vanished", Some("the store of the backups is the known one");
+    STANDBY_STALLED = "standby_stalled", Error, "a-standby-doesnt-follow", Some("the standby follows the store again");
+    STANDBY_BEHIND = "standby_behind", Warning, "a-standby-is-behind", Some("the standby is no longer behind");
+    LEFT_BEHIND = "writes_left_behind", Advice, "the-former-production-has-more-writes", None;
     CHANGES_FAIL = "changes_fail", Error, "changes-arent-delivered", None;
     VACUUM = "vacuum_unfinished", Warning, "a-vacuum-is-unfinished", Some("a VACUUM has run to its end");
     DUTY_OVERDUE = "duty_overdue", Warning, "a-duty-is-overdue", Some("no periodic duty is overdue any more");
@@ -203,6 +206,7 @@ impl Problem {
             _ if is_starting && kind.is_usual_at_start() => tracing::info!("not ready yet: {text}"),
             Severity::Error => tracing::error!("{state}{text}"),
             Severity::Warning => tracing::warn!("{state}{text}"),
+            Severity::Advice if **kind == LEFT_BEHIND => tracing::warn!("{text}"),
             // Advice applies to most trial installations, and the console shows it, so it is logged only at the debug
             // level.
             Severity::Advice => tracing::debug!("{text}"),

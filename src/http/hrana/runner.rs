@@ -342,6 +342,9 @@ impl<'a> Runner<'a> {
         if is_readonly || self.stream.baton.settings.is_on("query_only") {
             return Some(SqlError::readonly());
         }
+        if self.store.is_standby() {
+            return Some(SqlError { message: rqlite_store::Error::Standby.to_string(), ..SqlError::readonly() });
+        }
         (!self.has_permission().await).then(SqlError::unauthorized)
     }
 

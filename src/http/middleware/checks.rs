@@ -34,7 +34,7 @@ use super::contained_body;
 use super::headers::CommonHeaders;
 use super::origin::Guard;
 use super::{proxy, resend, trace};
-use crate::api::{Body, Call, Checked, Request, Response, Route, When};
+use crate::api::{Body, Call, Checked, Permission, Request, Response, Route, When};
 use crate::hrana::refusals;
 use crate::requests::params::{self, AnyNode, Options, Parameters, QueryString};
 use crate::responses::error::{Endpoint, Failure};
@@ -160,6 +160,11 @@ impl Checks {
         }
         if route.endpoint.needs_store() && !api.open.initialized() && api.not_ready_reason.get().is_none() {
             let _ = Box::pin(timeout(START_TIMEOUT, api.open.wait())).await;
+        }
+        let needs_log = matches!(route.endpoint, Endpoint::Queue | Endpoint::Boot | Endpoint::Leader)
+            || route.permissions.contains(&Permission::History);
+        if needs_log && let Err(failure) = call.refuse_on_standby() {
+            return fail(&call, failure);
         }
         let mut response = match other_node(&call) {
             Some((node, timeout)) => Box::pin(proxy::forward_to_node(&call, &node, timeout)).await.into_response(),

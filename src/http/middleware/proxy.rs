@@ -28,6 +28,7 @@ type IsRead<'a> = &'a (dyn Fn() -> bool + Sync);
 /// Sends a request with the body `bytes` to the leader, and returns its response. Returns `None` if this node leads,
 /// and has to answer the request itself.
 pub(crate) async fn forward(call: &Call, params: Forwarding, bytes: Bytes) -> Result<Option<Response>, Failure> {
+    call.refuse_on_standby()?;
     forward_read(call, params, bytes, &|| false).await
 }
 
@@ -40,6 +41,10 @@ pub(crate) async fn forward_read(
     bytes: Bytes,
     is_read: IsRead<'_>,
 ) -> Result<Option<Response>, Failure> {
+    // A standby runs the request itself, and refuses its writes.
+    if call.store()?.is_standby() {
+        return Ok(None);
+    }
     call.store()?.damage().wait_for_successor().await;
     match remote_leader(call, params)? {
         // Boxed, because otherwise the future of every request would be large enough to hold this future.
@@ -87,6 +92,7 @@ pub(crate) async fn forward_to_node(call: &Call, node: &str, timeout: Duration) 
 
 /// Returns the leader to forward the request to, or `None` if this node leads.
 pub(crate) fn remote_leader(call: &Call, params: Forwarding) -> Result<Option<Member>, Failure> {
+    call.refuse_on_standby()?;
     let store = call.store()?;
     if store.is_leader() {
         return Ok(None);

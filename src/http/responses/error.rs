@@ -98,6 +98,9 @@ pub(crate) enum Failure {
     LeadershipLost,
     #[error("timed out enqueuing operation")]
     EnqueueTimeout,
+    /// Only production could answer the request. Nothing was done.
+    #[error("{0}")]
+    Standby(#[source] Cause),
     #[error("stale read")]
     StaleRead,
     #[error("store not open")]
@@ -220,7 +223,7 @@ pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Reply {
         F::RedirectTargetUnknown | F::InvalidBackupFormat | F::Internal(_) => plain(500, failure.to_string()),
         F::Panicked | F::DiskTooSmall { .. } | F::LoadOutcomeUnknown(_) => plain(500, failure.to_string()),
         F::Stopping | F::Spool(_) | F::Download(_) | F::Archive(_) | F::Stepdown(_) => plain(500, failure.to_string()),
-        F::LeaderNotFound | F::TooBusy | F::LoadInProgress => plain(503, failure.to_string()),
+        F::LeaderNotFound | F::TooBusy | F::LoadInProgress | F::Standby(_) => plain(503, failure.to_string()),
         F::NotSingleNode | F::BootTooShort | F::OtherLeader(_) => plain(503, failure.to_string()),
         // rqlite answers these failures with status 200. Some clients treat that as success, so they lose writes or see
         // no rows.

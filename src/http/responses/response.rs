@@ -133,6 +133,7 @@ impl Failure {
             E::EnqueueTimeout => Failure::EnqueueTimeout,
             E::Panicked(_) => Failure::Panicked,
             E::TooBusy => Failure::TooBusy,
+            E::Standby | E::StandbyLevel => Failure::Standby(cause),
             E::DisallowedPragma => Failure::DisallowedPragma,
             E::Refused(why) => Failure::Refused(why.clone()),
             E::DiskLow => Failure::DiskLow,
@@ -164,6 +165,7 @@ impl Failure {
             | E::Log(_)
             | E::Start(_)
             | E::Recovery(_)
+            | E::WrongRole(_)
             | E::InUse { .. }
             | E::Incomplete { .. } => Failure::Internal(cause),
         }

@@ -97,7 +97,9 @@ impl Machine {
         if let Some(responses) = self.unless_faulted(|machine| Ok(machine.pass_over(entries)))? {
             return Ok(responses);
         }
-        if let Some(attempt) = &self.attempt {
+        if let Some(attempt) = &self.attempt
+            && !self.is_standby()
+        {
             let first = entries[0].0.log_id.index;
             if attempt.is_suspect(first) {
                 entries = &entries[..1];

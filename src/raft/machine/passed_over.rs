@@ -176,6 +176,10 @@ impl Machine {
     /// because it could make no checkpoint until the load ends.
     pub(super) fn may_apply(&self, entry: &Entry) -> bool {
         let EntryPayload::Normal(payload) = &entry.payload else { return true };
+        if self.is_standby() {
+            // Like a recovery, it has no other node to get the database from, and so uses the SQLite that it has.
+            return true;
+        }
         let index = entry.log_id.index;
         let agreed = &self.applied.fingerprint;
         let is_ours = agreed.is_empty() || *agreed == self.fingerprint || index <= self.recomputes_until;

@@ -1,5 +1,5 @@
 //! A node that has only run alone, and was never written to, is as good as new. That is what a package's first start
-//! leaves behind. If such a node gets another id or is told to join, its files are removed.
+//! leaves behind. If such a node gets another id or is told to join or to follow, its files are removed.
 
 use std::io;
 use std::path::Path;
@@ -42,7 +42,7 @@ fn to_discard(disk: &dyn Disk, config: &Config) -> Option<NodeFile> {
     }
     let keeps_id =
         config.node_id == node.node_id || config.node_id == config.raft_adv && DataDir::owner(disk, path).is_some();
-    let joins = !config.cluster.join.is_empty() || config.cluster.discovery.is_some();
+    let joins = !config.cluster.join.is_empty() || config.cluster.discovery.is_some() || config.follow.is_some();
     let has_ties = || TIES.iter().any(|name| disk.exists(&path.join(name)).unwrap_or(true));
     if keeps_id && !joins || has_ties() || !matches!(files::owner(disk, path), Ok(Owner::Node)) {
         return None;

@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{Error, backups, reported};
+use super::{Error, backups, reported, standby};
 use crate::auth::Auth;
 use crate::backup::Auto;
 use crate::backup::config::{is_file, shown};
@@ -23,6 +23,7 @@ use crate::{cluster, extensions, peer, tls};
 pub(super) struct Inputs {
     pub backups: Option<Reloaded<backups::Settings>>,
     pub cdc: Option<Cdc>,
+    pub follow: Option<crate::backup::standby::Settings>,
     pub metrics: Arc<Metrics>,
     pub reporter: Option<Arc<Reporter>>,
     pub https: Option<Reloaded<tls::Configs>>,
@@ -61,8 +62,10 @@ impl Inputs {
         let auth = Auth::open(world, config.auth.as_deref(), metrics.clone()).map_err(reported(Error::Auth))?;
         let discovery = cluster::form::discovery(world, &config.cluster).map_err(reported(Error::Clustering))?;
         let extensions = extensions::names(&*world.disk, &config.extensions).map_err(reported(Error::Extensions))?;
+        let follow = config.follow.as_ref().map(|path| standby::read_settings(world, config, path)).transpose()?;
         Ok(Self {
             backups,
+            follow,
             cdc,
             metrics,
             reporter,

@@ -1,4 +1,5 @@
-//! `.promote`: shows what other clusters in the object store have that this one lacks, and sets them aside.
+//! `.promote`: shows what other clusters in the object store have that this one lacks, and sets them aside. On a standby,
+//! it makes that production.
 
 use serde::Deserialize;
 
@@ -11,6 +12,14 @@ use rqlite_base::escape::line;
 #[derive(Deserialize)]
 struct Promotion {
     set_aside: Vec<Other>,
+    standby: Option<Standby>,
+}
+
+#[derive(Deserialize)]
+struct Standby {
+    at: String,
+    current_at: String,
+    warnings: Vec<String>,
 }
 
 #[derive(Deserialize)]
@@ -22,11 +31,16 @@ struct Other {
 }
 
 pub(crate) async fn promote(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    if argument.is_some_and(|argument| !argument.trim().is_empty()) {
-        return Err(Error::Usage("usage: .promote".into()));
-    }
+    let path = match argument.unwrap_or_default().trim() {
+        "" => "auto-backup?promote",
+        "force" => "auto-backup?promote&force",
+        _ => return Err(Error::Usage("usage: .promote [force]".into())),
+    };
     session.refuse_in_transaction(".promote")?;
-    let others = send(session, "auto-backup?promote&dry_run").await?;
+    let Promotion { set_aside: others, standby } = send(session, &format!("{path}&dry_run")).await?;
+    if let Some(preview) = standby {
+        return promote_standby(session, path, &preview).await;
+    }
     for Other { name, last_write, writes, .. } in &others {
         session
             .print(&format!("{}\n", line(&format!("{name}: last write {last_write}; this cluster lacks {writes}"))))?;
@@ -37,15 +51,31 @@ pub(crate) async fn promote(session: &mut Session, argument: Option<&str>) -> Re
     if session.behaviour.confirms {
         confirm("Recoveries will leave out the writes of all other clusters, also later ones. Continue?")?;
     }
-    for Other { name, setting, .. } in send(session, "auto-backup?promote").await? {
+    for Other { name, setting, .. } in send(session, path).await?.set_aside {
         let text = format!("Set aside {name}. Until retention removes it, restore it with {setting}");
         session.print(&format!("{}\n", line(&text)))?;
     }
     session.print("Recoveries now take this cluster\n")
 }
 
-async fn send(session: &mut Session, path: &str) -> Result<Vec<Other>, Error> {
+async fn promote_standby(session: &mut Session, path: &str, preview: &Standby) -> Result<(), Error> {
+    if session.behaviour.confirms {
+        warn(session, preview)?;
+        confirm("This standby will stop following, and take the place of production. Continue?")?;
+    }
+    if let Some(promoted) = send(session, path).await?.standby {
+        warn(session, &promoted)?;
+        let text = format!("Promoted at {}, with all writes until {}", promoted.at, promoted.current_at);
+        session.print(&format!("{}\n", line(&text)))?;
+    }
+    session.print("This node is now production, and takes writes\n")
+}
+
+fn warn(session: &mut Session, standby: &Standby) -> Result<(), Error> {
+    standby.warnings.iter().try_for_each(|warning| session.print(&format!("Warning: {}\n", line(warning))))
+}
+
+async fn send(session: &mut Session, path: &str) -> Result<Promotion, Error> {
     let response = session.client.send(Request::post(path).without_timeout()).await?;
-    let Promotion { set_aside } = accepted(response).await?.json().await?;
-    Ok(set_aside)
+    accepted(response).await?.json().await
 }

@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 
 use super::fatal::Fatal;
 use super::parts::{Opened, Parts};
+use super::standby;
 use super::takeover::{self, Takeover};
 use crate::membership::recovery;
 use crate::statements::memory;
@@ -49,6 +50,7 @@ impl Store {
             let readers = Readers::new(world, &paths, machine.current().clone(), options.readers);
             let observed = machine.observed().clone();
             let last = log.last();
+            let standby = standby::first_reads(&machine);
             let pins = machine.pins().clone();
             let outcomes = machine.outcomes().clone();
             let start = StartOptions {
@@ -71,7 +73,7 @@ impl Store {
             // beyond the saved commit index, and the whole log must be applied again before reads are answered.
             let ready_at = if raft.name.votes_alone_in(membership) { last } else { raft.log.saved_committed() };
             let ready_at = ready_at.max(takeover::ready_at(&options));
-            let opened = Opened { raft, client, readers, pins, past, observed, outcomes, fatal, ready_at };
+            let opened = Opened { raft, client, readers, pins, past, observed, outcomes, fatal, ready_at, standby };
             Ok(Self { parts: Arc::new(Parts::new(world, options, opened)), author: None })
         })
     }
@@ -109,6 +111,7 @@ async fn read(lane: &Lane<()>, world: &World, options: &Options, on_fatal: OnFat
         let log = Log::open(&world, &directory, settings, move |why| on_fatal(why))?;
         let mut machine = Machine::open(&world, &paths, metrics)?;
         takeover::begin(&world, &options, &mut machine)?;
+        standby::begin(&options, &log, &mut machine)?;
         check_log_reaches_database(&log, &machine, &directory)?;
         let past = machine.keep_past(recent_past);
         log.keep_purged(past.clone());

@@ -8,6 +8,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::fatal::Fatal;
+use super::standby::StandbyDatabase;
 use crate::leadership::role::{Leadership, ReadLease};
 use crate::membership::format_version::FormatVersion;
 use crate::membership::members::Members;
@@ -21,6 +22,7 @@ use crate::past::writes::AppliedLog;
 use crate::statements::consistency::Consistency;
 use crate::statements::execute::Executor;
 use crate::statements::proposer::Proposer;
+use crate::statements::standby_reads::StandbyReads;
 use crate::statements::transaction::Transactions;
 use crate::statements::write_lock::WriteLock;
 use crate::transfers::backup::Backups;
@@ -58,6 +60,7 @@ pub(crate) struct Opened {
     pub fatal: Fatal,
     /// See [`Consistency::ready_at`].
     pub ready_at: Option<LogId>,
+    pub standby: Option<StandbyReads>,
 }
 
 /// What all clones of a [`Store`] share.
@@ -92,6 +95,7 @@ pub(crate) struct Parts {
     pub attester: Arc<Attester>,
     pub schedule: Arc<Schedule>,
     pub damage: Arc<Damage>,
+    pub standby: Arc<StandbyDatabase>,
     /// Whether Raft was stopped because this node was removed from its cluster.
     pub is_retired: AtomicBool,
 }
@@ -106,7 +110,7 @@ macro_rules! part {
 
 impl Parts {
     pub(crate) fn new(world: &World, options: Options, opened: Opened) -> Self {
-        let Opened { raft, client, readers, pins, past, observed, outcomes, fatal, ready_at } = opened;
+        let Opened { raft, client, readers, pins, past, observed, outcomes, fatal, ready_at, standby } = opened;
         let paths = Paths::new(&options.data_dir);
         let options = Arc::new(options);
         let metrics = options.metrics.clone();
@@ -143,6 +147,7 @@ impl Parts {
         let consistency = part!(Consistency {
             world, metrics, raft, observed, free_space, leadership, proposer;
             ready_at: ready_at,
+            standby: tokio::sync::watch::Sender::new(standby),
             awaits_backup: options.awaits_backup.into(),
             recovery: Mutex::new("looking for the newest state".into()),
             confirmation: Default::default(),
@@ -154,7 +159,7 @@ impl Parts {
             vacuums: Default::default()
         });
         let checkpointer = part!(Checkpointer {
-            world, options, metrics, raft, observed, fatal, free_space;
+            world, options, metrics, raft, observed, fatal, free_space, consistency;
             last_pause_us: 0.into()
         });
         let backups = part!(Backups {
@@ -166,6 +171,19 @@ impl Parts {
             fatal,
             free_space,
             temporaries,
+            leadership,
+            consistency,
+            checkpointer
+        });
+        let standby = part!(StandbyDatabase {
+            world,
+            paths,
+            options,
+            raft,
+            readers,
+            past,
+            fatal,
+            free_space,
             leadership,
             consistency,
             checkpointer
@@ -250,6 +268,7 @@ impl Parts {
             attester,
             damage,
             schedule,
+            standby,
             is_retired: AtomicBool::new(false),
         }
     }
@@ -319,6 +338,10 @@ impl Store {
 
     pub fn damage(&self) -> &Arc<Damage> {
         &self.parts.damage
+    }
+
+    pub fn standby(&self) -> &Arc<StandbyDatabase> {
+        &self.parts.standby
     }
 
     /// Returns a loader that writes on behalf of this handle's client. Its methods consume it.

@@ -71,9 +71,13 @@ pub(crate) fn begin(world: &World, options: &Options, machine: &mut Machine) -> 
         Some(Takeover::Receive(incarnation)) => {
             machine.replace_applied(Applied { incarnation: incarnation.clone(), ..applied })
         }
-        Some(Takeover::Install(replayed)) => {
+        Some(Takeover::Install(Replayed { file, index, incarnation, members })) => {
             assert!(applied.last_applied.is_none(), "a takeover would replace a database with applied entries");
-            machine.install(&replayed.file, None, first_state(world, options, replayed))
+            machine.install(
+                file,
+                None,
+                first_state(world, options, *index, incarnation, members, &Origin::takeover(incarnation)),
+            )
         }
     };
     begun.map_err(|fault| Error::Stopped(fault.to_string()))
@@ -112,13 +116,21 @@ impl Members {
     }
 }
 
-fn first_state(world: &World, options: &Options, Replayed { index, incarnation, members, .. }: &Replayed) -> Applied {
+/// Returns the state of a new cluster that has a database, but no log. Its members are this node and `members`.
+pub(super) fn first_state(
+    world: &World,
+    options: &Options,
+    index: u64,
+    incarnation: &str,
+    members: &BTreeMap<String, Node>,
+    origin: &Origin,
+) -> Applied {
     let mut nodes: BTreeMap<_, _> =
         members.iter().map(|(id, node)| (NodeId::from(id.as_str()), node.clone())).collect();
     nodes.insert(options.node_id.as_str().into(), Node { wants_vote: true, ..options.node.clone() });
     let voters = nodes.iter().filter(|(_, node)| node.wants_vote).map(|(id, _)| id.clone()).collect();
     let membership = Membership::new(vec![voters], nodes).expect("each voter is a member, and there is at least one");
-    let last = Some(log_id(0, *index));
+    let last = Some(log_id(0, index));
     // No earlier release can take over from rqlite, so the members that are still offline will support this format
     // version too.
     let format_version = world.chaos.level(format_version::LATEST);
@@ -128,9 +140,9 @@ fn first_state(world: &World, options: &Options, Replayed { index, incarnation, 
         discarded_by_boot: last,
         membership: StoredMembership::new(last, membership),
         cluster_id: draw_id(world),
-        incarnation: incarnation.clone(),
-        loaded_sha256: Origin::takeover(incarnation).to_string(),
-        began_with: Origin::takeover(incarnation).to_string(),
+        incarnation: incarnation.into(),
+        loaded_sha256: origin.to_string(),
+        began_with: origin.to_string(),
         foreign_keys: options.foreign_keys,
         foreign_keys_default: options.foreign_keys,
         time_ms: world.clock.now().as_millis(),

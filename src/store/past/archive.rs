@@ -44,6 +44,7 @@ use rqlite_raft::types::proto;
 
 pub use super::logged_file::LoggedFile;
 pub use rqlite_raft::archive::{Archived, Damaged, Decoder};
+pub use rqlite_raft::attestation::IndexedDigest;
 pub use rqlite_raft::runs::{Run, UNNAMED, is_maintenance};
 
 /// How often a boot or a shutdown checks whether the archive has caught up.
@@ -118,6 +119,19 @@ pub struct Descent {
     pub applied: EntryId,
     /// The location that has had backups of this cluster; empty if none is known.
     pub backup_location: String,
+}
+
+impl Descent {
+    pub(crate) fn of(applied: &Applied) -> Option<Self> {
+        let last = applied.last_change.and(applied.last_applied)?;
+        Some(Self {
+            cluster: ClusterId::parse(&applied.cluster_id)?,
+            origin: Origin::parse(applied.origin()),
+            runs: (applied.format_version >= runs::FORMAT_VERSION).then(|| applied.runs.to_vec()),
+            applied: EntryId { term: last.leader_id.term, index: last.index },
+            backup_location: applied.backup_location.clone(),
+        })
+    }
 }
 
 /// Describes a base backup in the archive.
@@ -274,15 +288,12 @@ impl Archive {
 
     /// Returns the descent of this node's database, or `None` if nothing was ever written to it.
     pub async fn descent(&self) -> Option<Descent> {
-        let applied = self.raft.machine.call(|machine| machine.applied().clone()).await;
-        let last = applied.last_change.and(applied.last_applied)?;
-        Some(Descent {
-            cluster: ClusterId::parse(&applied.cluster_id)?,
-            origin: Origin::parse(applied.origin()),
-            runs: (applied.format_version >= runs::FORMAT_VERSION).then(|| applied.runs.to_vec()),
-            applied: EntryId { term: last.leader_id.term, index: last.index },
-            backup_location: applied.backup_location,
-        })
+        self.raft.machine.call(|machine| Descent::of(machine.applied())).await
+    }
+
+    /// Returns this node's digest after the entry at `index`, or after a later one, for standbys to compare theirs with.
+    pub fn digest_from(&self, index: u64) -> Option<IndexedDigest> {
+        self.raft.network.attestation.first_from(index).filter(|_| self.proposer.applies_all_entries())
     }
 
     /// Whether all members tell the writes of clients from other changes.

@@ -6,7 +6,7 @@
 //! | `SHA256` | The checksum of the loaded file, or the incarnation of a takeover. It comes first, and may be empty. |
 //! | `TIMELINE/INDEX` | The cluster was recovered from a log archive. |
 //! | `RUN-TERM-INDEX` | One of [`Origin::marks`]. |
-//! | `+CLUSTER`, `!CLUSTER` | A person has chosen this cluster, or passed it over. |
+//! | `+CLUSTER`, `!CLUSTER` | A person has chosen this cluster, or passed it over. A promoted standby passes its production over. |
 
 use std::fmt;
 
@@ -50,6 +50,11 @@ impl Origin {
             }
         }
         origin
+    }
+
+    /// Whether the cluster is a promoted standby.
+    pub fn is_promotion(&self) -> bool {
+        self.chosen.is_none() && !self.passed_over.is_empty()
     }
 
     /// Whether the cluster began without data.

@@ -6,9 +6,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::proposer::Proposer;
 use super::shared_answer::SharedAnswer;
+use super::standby_reads::StandbyReads;
 use crate::Error;
 use crate::leadership::role::Leadership;
 use crate::upkeep::free_space::FreeSpace;
@@ -50,6 +52,8 @@ pub enum ReadBasis {
     Quorum(u64),
     /// A strong read first writes an empty entry to the log. The node has applied it.
     Entry { index: u64, term: u64 },
+    /// The node is a standby, whose reads had been suspended this often.
+    Standby(u64),
 }
 
 /// Why leadership could not be confirmed.
@@ -94,6 +98,8 @@ pub struct Consistency {
     /// The last entry that was committed before this start. Reads are refused until it is applied again, so that
     /// clients never see an older state than before the restart (`docs/design/hazards.md#h22`).
     pub(crate) ready_at: Option<LogId>,
+    /// `None` unless this node is a standby.
+    pub(crate) standby: watch::Sender<Option<StandbyReads>>,
     /// See [`crate::Options::awaits_backup`].
     pub(crate) awaits_backup: AtomicBool,
     /// What this node has last said about its recovery of that backup.
@@ -113,9 +119,20 @@ impl Consistency {
     pub fn is_ready(&self) -> bool {
         let is_applied = self.raft.state().applied() >= self.ready_at;
         is_applied
+            && self.standby.borrow().is_none_or(|reads| reads.are_allowed)
             && !self.awaits_settings()
             && !self.awaits_backup()
             && self.observed.lock().database.may_serve_reads()
+    }
+
+    /// Whether this node follows the log archive of another cluster, and belongs to none.
+    pub fn is_standby(&self) -> bool {
+        self.standby.borrow().is_some()
+    }
+
+    /// Returns the basis of a read on a standby. The caller checks afterwards that the node is ready.
+    pub(crate) fn standby_basis(&self) -> Option<ReadBasis> {
+        self.standby.borrow().map(|reads| ReadBasis::Standby(reads.suspensions))
     }
 
     /// Whether this node leads a new cluster whose first settings, such as `-fk`, aren't applied yet.
@@ -228,6 +245,13 @@ impl Consistency {
         level: ConsistencyLevel,
         timeout: Duration,
     ) -> Result<ReadBasis, Error> {
+        if let Some(basis) = self.standby_basis() {
+            return match level {
+                ConsistencyLevel::Linearizable | ConsistencyLevel::Strong => Err(Error::StandbyLevel),
+                _ if self.is_ready() => Ok(basis),
+                _ => Err(Error::NotReady),
+            };
+        }
         if !self.is_ready() {
             // After a restart, the node becomes ready a moment after the cluster has a leader, so waiting is
             // worthwhile.
@@ -270,6 +294,9 @@ impl Consistency {
     /// reading. If the lease has expired meanwhile, a quorum has to confirm that this node still leads in the same
     /// term.
     pub(crate) async fn confirm_lease(&self, basis: ReadBasis) -> Result<(), Error> {
+        if self.standby_basis().is_some_and(|now| now != basis) {
+            return Err(Error::NotReady);
+        }
         // Check the last entry of the log too, not only the last applied change. Readers can see the first statements
         // of an entry before the node records that the entry is applied.
         if let ReadBasis::Quorum(term) | ReadBasis::Entry { term, .. } = basis

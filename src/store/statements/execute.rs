@@ -67,6 +67,9 @@ pub(crate) struct Executor {
 impl Executor {
     /// Fails if this node currently accepts no writes.
     pub(crate) fn check_writable(&self) -> Result<(), Error> {
+        if self.consistency.is_standby() {
+            return Err(Error::Standby);
+        }
         if self.consistency.awaits_backup() || self.damage.is_damaged() {
             return Err(Error::NotReady);
         }

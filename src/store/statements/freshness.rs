@@ -48,6 +48,9 @@ impl Consistency {
         if freshness.max_age.is_zero() || self.leadership.has_read_lease() {
             return false;
         }
+        if let Some(reads) = *self.standby.borrow() {
+            return self.world.clock.now().since(reads.current_at) > freshness.max_age;
+        }
         let is_behind = {
             let state = self.raft.state();
             state.applied() < state.cluster_committed()

@@ -35,7 +35,7 @@ impl Reads {
     pub fn index(&self) -> Option<u64> {
         match self.basis {
             ReadBasis::Entry { index, .. } => Some(index),
-            ReadBasis::Own | ReadBasis::Lease(_) | ReadBasis::Quorum(_) => None,
+            ReadBasis::Own | ReadBasis::Lease(_) | ReadBasis::Quorum(_) | ReadBasis::Standby(_) => None,
         }
     }
 }

@@ -24,11 +24,12 @@ pub struct Classified {
 
 impl Store {
     /// Finds out whether all statements only read. A statement that can't be prepared here counts as a write, because
-    /// the leader's schema may be newer.
+    /// the leader's schema may be newer. A standby has no leader, and reports the statement's error itself.
     pub async fn classify(&self, statements: Statements) -> Result<Classified, Error> {
         check_pragmas(&statements)?;
         let (statements, classes) = self.parts.readers.classify(statements).await.ok_or(Error::TooBusy)?;
-        let reads_only = classes?.iter().all(|class| matches!(class, Ok(Class::Read)));
+        let reads_only =
+            classes?.iter().all(|class| matches!(class, Ok(Class::Read)) || class.is_err() && self.is_standby());
         Ok(Classified { statements, reads_only })
     }
 

@@ -207,6 +207,10 @@ impl Transactions {
 
     /// Looks up the outcome of a transaction that isn't open on this node. Only the leader can do this.
     pub async fn outcome(&self, name: TransactionId) -> Result<TransactionOutcome, Error> {
+        if self.consistency.is_standby() {
+            // The transaction may have begun on production.
+            return Ok(TransactionOutcome::Unknown);
+        }
         // After a strong read, every entry that was proposed earlier is either applied here, or never will be. A
         // linearizable read isn't enough: it wouldn't wait for this leader's own uncommitted entry, whose client was
         // told that the outcome is unknown.

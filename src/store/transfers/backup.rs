@@ -50,7 +50,7 @@ pub async fn watch(store: Store) {
     let mut recoveries = Some(AttemptFiles::all(&world.disk, paths));
     loop {
         tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
-        if let Some(files) = recoveries.take_if(|_| store.consistency().was_written()) {
+        if let Some(files) = recoveries.take_if(|_| store.consistency().was_written() && !store.is_standby()) {
             Lane::background(&*world.lanes, "spool", ()).call(move |()| files.remove()).await;
         }
         if past.bytes() > 0 {
@@ -143,7 +143,8 @@ impl Backups {
     /// Like [`Backups::backup`], and also returns the replicated state that belongs to the database.
     pub(crate) async fn backup_with_state(&self, options: Options) -> Result<(Backup, Applied), Error> {
         let deadline = Instant::now() + options.timeout;
-        let term = if options.noleader {
+        let of_standby = self.consistency.standby_basis();
+        let term = if options.noleader || of_standby.is_some() {
             if !self.consistency.is_ready() {
                 return Err(Error::NotReady);
             }
@@ -153,6 +154,9 @@ impl Backups {
             Some(self.leadership.term())
         };
         let (Pinned { pin, index }, applied, running) = self.pin_main_file(deadline).await?;
+        if let Some(basis) = of_standby {
+            self.consistency.confirm_lease(basis).await?;
+        }
         if term.is_some_and(|term| is_too_new(applied.last_change, term)) {
             return Err(Error::LeadershipLost);
         }

@@ -19,6 +19,7 @@ use tokio::time::{Instant, timeout};
 
 use super::free_space::FreeSpace;
 use crate::lifecycle::fatal::Fatal;
+use crate::statements::consistency::Consistency;
 use crate::{Error, Store};
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{Event, Lane, World, spawn};
@@ -103,6 +104,7 @@ pub struct Checkpointer {
     pub(crate) observed: Arc<Mutex<Observed>>,
     pub(crate) fatal: Fatal,
     pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) consistency: Arc<Consistency>,
     /// How long writes stopped during the last checkpoint, in microseconds.
     pub(crate) last_pause_us: AtomicU64,
 }
@@ -230,6 +232,9 @@ impl Checkpointer {
     }
 
     async fn purge_log(&self, index: u64, purge: Purge) {
+        if self.consistency.is_standby() {
+            return;
+        }
         if let Err(error) = self.raft.register_checkpoint(index, REGISTER_TIMEOUT).await {
             tracing::debug!(%error, "Raft has not registered the checkpoint in time, so the log may not be purged");
         }

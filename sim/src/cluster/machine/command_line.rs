@@ -76,7 +76,12 @@ impl Machine {
         let joins = self.state().joins.clone();
         arguments.extend(joins.iter().flat_map(|all| [format!("-join={all}"), "-join-attempts=100000".into()]));
         arguments.extend(options.has_flag("-auth").then(|| format!("-join-as={}", USER.0)));
-        arguments.extend(options.storage.map(|_| format!("-auto-backup={}", object_store::CONFIG)));
+        arguments.extend(
+            options
+                .storage
+                .filter(|_| !options.has_flag("-follow"))
+                .map(|_| format!("-auto-backup={}", object_store::CONFIG)),
+        );
         let restores =
             options.origin == Origin::Store && (options.cluster.is_first(&id) || options.cluster.is_neighbour);
         arguments.extend((restores && joins.is_none()).then(|| format!("-auto-restore={}", object_store::CONFIG)));

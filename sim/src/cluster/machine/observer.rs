@@ -129,6 +129,12 @@ impl Observer for Machine {
         history.record_check(result);
     }
 
+    fn restored(&self, entry: &Look<'_>) {
+        if self.options.has_flag("-follow") {
+            self.is_corrupted(entry);
+        }
+    }
+
     fn reached(&self, event: Event) {
         self.shared.trace.line(format_args!("{} reached {event}", self.name));
         let mut history = self.shared.history();

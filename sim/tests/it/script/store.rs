@@ -266,6 +266,15 @@ impl Node {
         recover(&self.machine, at.parse()?, &mut Random::new(0), &self.shared).await.map(drop)
     }
 
+    /// Runs `sql` on this node alone, after its next entry.
+    pub fn spoil(&self, sql: &'static str) {
+        self.machine.spoil(sql);
+    }
+
+    pub fn damage_a_page(&self) {
+        self.machine.damage_a_page();
+    }
+
     /// Pauses the node's process for good.
     pub fn pause(&self) {
         self.machine.gate.close_after(0);

@@ -4,10 +4,9 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use futures::future::{join_all, ready};
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::future::join_all;
 
-use super::prefetch::Prefetch;
+use super::log_reader::LogReader;
 use super::recovery_point::CLOCK_SKEW_MAX;
 pub use super::recovery_point::RecoveryPoint;
 use crate::access::store_errors;
@@ -15,7 +14,7 @@ pub use crate::access::unpack::OnProgress;
 use crate::access::unpack::{Error, unpack};
 use crate::archive::pages::{Downloaded, PagedBase, Place, StoredImage};
 pub use crate::archive::pages::{LocalPages, LostObjects};
-use crate::archive::timelines::{self, BaseTimes, Indexed, SegmentReader, Timeline};
+use crate::archive::timelines::{self, BaseTimes, Indexed, Timeline};
 use crate::archive::view::ranges::{self, Range, Unreadable, ranges_of};
 use crate::manifest;
 use crate::recovery::restore_error::RestoreError;
@@ -25,7 +24,7 @@ use rqlite_base::world::{UnixTime, World};
 use rqlite_db::checksums::incoming;
 use rqlite_db::command::is_archived_as_base;
 use rqlite_db::past::DatabaseFile;
-use rqlite_objects::{self as objects, Bucket, Http, ListedObject, Location};
+use rqlite_objects::{self as objects, Bucket, Http, Location};
 use rqlite_store::archive::{Archived, BaseBackup};
 use rqlite_store::course::{Course, Narrowed, Steered};
 use rqlite_store::load::DOWNLOAD;
@@ -215,6 +214,17 @@ impl Replaying<'_> {
     ) -> Result<Restored, RestoreError> {
         let point = RecoveryPoint::Entry { timeline: timeline.name.clone(), index };
         self.run(timeline, bases, DatedEntry { index, time: UnixTime::MAX }, &point).await
+    }
+
+    /// Downloads the newest of `bases` that can be read to `path`, and replays nothing.
+    pub(crate) async fn download(
+        &mut self,
+        timeline: &Timeline,
+        bases: &[Indexed],
+        path: &Path,
+    ) -> Result<BaseBackup, RestoreError> {
+        let names: Vec<&str> = bases.iter().map(|base| &*base.object.name).collect();
+        Ok(self.fetch_base(timeline, &names, path).await?.0.base)
     }
 
     /// Returns those of `bases` that contain nothing from after `point`, and the earliest time of what comes after them
@@ -464,24 +474,11 @@ impl Replaying<'_> {
         if base >= end {
             return Ok(());
         }
-        let mut listing = timeline.segments(&**self.bucket, base + 1);
-        let mut first = timelines::segment_at(&mut listing, base + 1).await?;
-        if let Some(known) = timeline.known_segment.filter(|known| *known <= base + 1) {
-            let name = timelines::segment_name(&timeline.directory, known);
-            if first.as_ref().is_none_or(|listed| listed.name < name) {
-                first = Some(ListedObject { name, size: u64::MAX, ..ListedObject::default() });
-            }
-        }
         // The entry after the recovery point is read too, to report its time.
         let upto = if let RecoveryPoint::Entry { index, .. } = point { end.min(index + 1) } else { end };
-        let listing = listing.try_take_while(move |listed| ready(Ok(listed.index <= upto)));
-        let mut segments = Prefetch::new(
-            self.bucket,
-            stream::iter(first.map(|object| Ok(Indexed { index: 0, object }))).chain(listing).boxed(),
-        );
+        let mut segments = LogReader::open(self.bucket, timeline, base + 1, upto).await?;
         let mut meter = Meter::new("replaying the log".into(), upto.saturating_sub(base));
         let mut expected = base + 1;
-        let mut listed = None;
         while state.next.is_none() && state.last.index < end {
             // If the recovery point is reached exactly, the next segment would only give the time of the next entry. It
             // then doesn't matter if that segment is missing or damaged.
@@ -489,23 +486,13 @@ impl Replaying<'_> {
                 RecoveryPoint::Entry { index, .. } => *index == state.last.index,
                 RecoveryPoint::Time { time, .. } => *time == state.last.time,
             };
-            if listed.is_none() {
-                listed = segments.next().await?;
-            }
-            let opened = match listed.take_if(|(segment, _)| segment.index <= expected) {
-                Some((_, opened)) => opened.map_err(unread),
+            let opened = match segments.listed(expected).await? {
+                Some(opened) => opened.map_err(unread),
                 None if has_all => break,
-                // The listing may lag, so request the expected segment by its name.
-                None => {
-                    match SegmentReader::open(&**self.bucket, &timelines::segment_name(&timeline.directory, expected))
-                        .await
-                    {
-                        Err(Error::Store(objects::Error::Missing(_))) => {
-                            Err(gap(&timelines::missing(&timeline.directory, expected)))
-                        }
-                        opened => opened.map_err(RestoreError::from),
-                    }
-                }
+                None => segments
+                    .unlisted(expected)
+                    .await?
+                    .ok_or_else(|| gap(&timelines::missing(&timeline.directory, expected))),
             };
             let mut segment = match opened {
                 Err(RestoreError::Removed(_)) if has_all => break,

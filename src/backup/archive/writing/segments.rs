@@ -77,6 +77,7 @@ impl Archiver {
         upto: u64,
     ) -> Result<(Archived, UnixTime), RoundError> {
         let name = timelines::segment_name(&at.directory, at.next);
+        let mut digest = self.store.archive().digest_from(upto);
         let mut entries = self.store.archive().archived(at.next, upto).await;
         let mut upload = self.create(bucket, &name, Labels::new(), SEGMENT_BYTES as u64).await?;
         let lane = Lane::start(&*self.world.lanes, "archive", timelines::segment_encoder(at.number));
@@ -93,7 +94,7 @@ impl Archiver {
                 if entry.index > at.next && entry.command.as_ref().is_some_and(is_archived_as_base) {
                     break;
                 }
-                let head = entry.head(self.store.log().outcome(entry.index));
+                let head = entry.head_with(self.store.log().outcome(entry.index), digest.take());
                 let command = entry.command.as_deref().unwrap_or_default();
                 for piece in [&head[..]].into_iter().chain(command.chunks(CHUNK_BYTES)) {
                     buffer.extend_from_slice(piece);

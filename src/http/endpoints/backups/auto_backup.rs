@@ -28,10 +28,13 @@ parameters! {
     pub(crate) struct BackUpNow {
         /// Also makes a full backup, although the log archive has every write.
         full: bool,
-        /// First makes this cluster the one that recoveries take, and sets the others aside. Needs the permission `restore`.
+        /// First makes this cluster the one that recoveries take, and sets the others aside. On a standby: makes it
+        /// production. Needs the permission `restore`.
         promote: bool,
         /// With `promote`: only shows what the others have that this cluster lacks.
         dry_run: bool,
+        /// With `promote`: promotes a standby even if production may still be running, or has writes that it can't get.
+        force: bool,
         forwarding: Forwarding,
     }
 }
@@ -40,9 +43,21 @@ pub(crate) async fn handle(call: Call, Params(params): Params<BackUpNow>) -> Res
     if params.dry_run && !params.promote {
         return Err(Failure::invalid("dry_run needs promote"));
     }
+    if params.force && !params.promote {
+        return Err(Failure::invalid("force needs promote"));
+    }
     // Retention will delete what is set aside. An account that only makes backups must not be able to cause that.
     if params.promote && !call.has_permission(Permission::Restore).await? {
         return Err(Failure::Unauthorized);
+    }
+    if let Some(standby) = call.api.standby().filter(|_| params.promote) {
+        // The answer doesn't wait for the first backup, which has to read the whole database.
+        let promoted =
+            standby.promote(params.force, params.dry_run).await.map_err(|why| Failure::RetryLater(cause(why)))?;
+        return Ok(response::ok(
+            response::JSON,
+            format!("{}\n", serde_json::json!({"standby": promoted, "set_aside": []})),
+        ));
     }
     let deadline = match forward(&call, params.forwarding).await? {
         ControlFlow::Continue(deadline) => deadline,

@@ -96,6 +96,7 @@ fn is_local(call: &Call, level: ConsistencyLevel) -> bool {
     }
     match level {
         ConsistencyLevel::None => true,
+        _ if call.api.standby().is_some() => true,
         ConsistencyLevel::Auto => call.store().is_ok_and(|store| store.leadership().is_read_replica()),
         ConsistencyLevel::Weak | ConsistencyLevel::Linearizable | ConsistencyLevel::Strong => false,
     }

@@ -40,7 +40,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Present>, body: Bo
     {
         return Ok(response);
     }
-    if reads_only && level == ConsistencyLevel::None && is_stale(&call, &consistency) {
+    if reads_only && (level == ConsistencyLevel::None || call.api.standby().is_some()) && is_stale(&call, &consistency)
+    {
         return Err(Failure::StaleRead);
     }
     if !reads_only {

@@ -139,6 +139,16 @@ fn describe(api: &Api, registry: &mut Registry) {
         let help = "Time since a follower last responded to this leader";
         registry.register_with_unit("node_silence", help, Unit::Seconds, silence);
     }
+    if let Some(report) = api.standby().map(|standby| standby.report()) {
+        for (name, help, time) in [
+            ("standby_lag", "Upper bound on the age of the oldest write that this standby lacks", report.lag),
+            ("standby_delay", "How far this standby stays behind on purpose", Some(report.delay)),
+        ] {
+            if let Some(time) = time {
+                registry.register_with_unit(name, help, Unit::Seconds, ConstGauge::new(time.as_secs_f64()));
+            }
+        }
+    }
     if let Some(backups) = api.backups() {
         backups.count_ages();
         let help = "Age of the oldest acknowledged write that the object store lacks, or 0: what a loss of all nodes would cost";

@@ -41,11 +41,11 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Readyz>) -> Result
         }
         // If the leader has changed meanwhile, repeat the checks. The new leader may know a reason why this node isn't
         // ready.
-        if asked.is_some() && asked == leader() {
+        if asked.is_some() && asked == leader() || call.api.standby().is_some() {
             break;
         }
     }
-    lines.extend(["[+]leader ok", "[+]store ok"]);
+    lines.extend([if call.api.standby().is_some() { "[+]standby ok" } else { "[+]leader ok" }, "[+]store ok"]);
     if params.sync {
         if !catch_up(&call, limit).await? {
             return not_ready(&lines, "[+]sync timeout");

@@ -117,6 +117,9 @@ async fn tree(api: &Api) -> Value {
     if let Some(at) = *api.last_backup.lock() {
         tree["last_backup_time"] = json!(rfc3339(Some(at)));
     }
+    if let Some(standby) = api.standby() {
+        tree["standby"] = standby.status();
+    }
     if let Some(backups) = api.backups() {
         tree["auto_backups"] = backups.status();
     }

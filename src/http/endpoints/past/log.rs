@@ -51,6 +51,7 @@ parameters! {
 }
 
 pub(crate) async fn handle(call: Call, Params(params): Params<Log>) -> Result<Response, Failure> {
+    call.refuse_on_standby()?;
     if !matches!(&Vec::<String>::read("table", &call.query)[..], [] | [_]) || call.query.get("table") == Some("") {
         return Err(Failure::invalid("table must name one table"));
     }

@@ -1,0 +1,175 @@
+//! What a standby does in situations that random runs don't have, or can't judge.
+
+use std::time::Duration;
+
+use bucket::Outcome;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::script::{self, BACKUP, NAME, Node, Scene, page};
+
+const FOLLOW: &[&str] = &["-follow=/backup.json"];
+const RECOVER: &[&str] = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
+const MINUTE: Duration = Duration::from_secs(60);
+const SEEDS: &str = "0..1";
+
+fn settings(scene: &Scene) -> Value {
+    scene.settings(
+        true,
+        NAME,
+        &json!({"interval": "never", "history": {"every": "1s", "base_every": "5s", "keep": "1h"}}),
+    )
+}
+
+/// Starts production and a standby, which has the first write.
+async fn begin(scene: &Scene, settings: Value, flags: &'static [&'static str]) -> (Node, Node) {
+    let mut production = scene.start("production", settings.clone(), BACKUP, 0).await;
+    production.write().await;
+    let mut standby = scene.start("standby", settings, flags, 0).await;
+    standby.wait_for_rows(&production.rows).await;
+    (production, standby)
+}
+
+async fn wait_for_page(node: &mut Node, path: &str, text: &str) {
+    node.wait_for(text, async |client| page(client, path).await?.to_string().contains(text).then_some(())).await;
+}
+
+async fn wait_for_problem(node: &mut Node, kind: &str) {
+    wait_for_page(node, "/status?key=health", kind).await;
+}
+
+async fn promote(node: &mut Node, parameters: &str) -> (u16, String) {
+    let answer = node.client.post(&format!("/auto-backup?promote{parameters}"), "", MINUTE).await.unwrap();
+    (answer.status, answer.text().to_string())
+}
+
+#[test]
+fn it_tells_an_idle_production_from_an_outage_and_from_a_dead_one() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let (production, mut standby) = begin(&scene, settings(&scene), FOLLOW).await;
+        sleep(2 * MINUTE).await;
+        wait_for_page(&mut standby, "/status?key=standby.production", "idle").await;
+        assert_eq!(standby.read("none&freshness=70s").await, Some(Ok(production.rows.clone())));
+        production.lose().await;
+        assert!(promote(&mut standby, "").await.1.contains("production may still be running"));
+
+        scene.decide(|_, _| Some(Outcome::Refused(503)));
+        standby.start().await;
+        standby.wait_for_rows(&production.rows).await;
+        wait_for_problem(&mut standby, "standby_stalled").await;
+        assert_eq!(standby.status("standby.production").await, "unknown");
+        assert!(promote(&mut standby, "").await.1.contains("it is unknown whether production still runs"));
+
+        scene.decide(|operation, _| {
+            assert!(["HeadObject", "GetObject", "ListObjectsV2"].contains(&operation), "{operation}");
+            None
+        });
+        sleep(2 * MINUTE).await;
+        wait_for_problem(&mut standby, "production is down").await;
+        assert_eq!(standby.read("none&freshness=70s").await, None);
+        scene.decide(|_, _| Some(Outcome::Done));
+        assert_eq!(promote(&mut standby, "").await.0, 200);
+    });
+}
+
+#[test]
+fn the_former_production_comes_back_and_overwrites_nothing() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let (mut production, mut standby) = begin(&scene, settings(&scene), FOLLOW).await;
+        standby.rows.clone_from(&production.rows);
+        scene.decide(|_, _| Some(Outcome::Refused(503)));
+        production.write().await;
+        production.lose().await;
+        assert_eq!(promote(&mut standby, "&force").await.0, 200);
+        standby.write().await;
+        standby.start().await;
+        scene.decide(|_, _| None);
+        standby.post("/auto-backup", json!(null), MINUTE).await;
+        scene.join("second", &standby).await.wait_for_rows(&standby.rows).await;
+
+        production.start().await;
+        let last = production.wait_for_archive().await;
+        wait_for_problem(&mut production, "another cluster was promoted").await;
+        wait_for_problem(&mut standby, "writes_left_behind").await;
+        assert_eq!(scene.restored(NAME, &json!({})).await, standby.rows);
+        assert_eq!(scene.restored(NAME, &json!({"at": last})).await, production.rows);
+    });
+}
+
+#[test]
+fn it_waits_for_a_person_at_a_fork() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let (mut production, mut standby) = begin(&scene, settings(&scene), FOLLOW).await;
+        let mut copy = scene.start("copy", settings(&scene), RECOVER, 0).await;
+        copy.rows.clone_from(&production.rows);
+        copy.wait_for_rows(&production.rows).await;
+        production.write().await;
+        let before = production.rows.clone();
+        standby.wait_for_rows(&before).await;
+        copy.write().await;
+        wait_for_problem(&mut standby, "the others lack").await;
+        production.write().await;
+        sleep(MINUTE / 2).await;
+        assert_eq!(standby.read("none").await, Some(Ok(before)));
+        copy.post("/auto-backup?promote", json!(null), MINUTE).await;
+        standby.wait_for_rows(&copy.rows).await;
+    });
+}
+
+#[test]
+fn a_delay_holds_writes_back_until_the_promotion() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let flags = &["-follow=/backup.json", "-follow-delay=30s"];
+        let (mut production, mut standby) = begin(&scene, settings(&scene), flags).await;
+        let before = production.rows.clone();
+        production.write().await;
+        sleep(MINUTE / 6).await;
+        assert_eq!(promote(&mut standby, "").await.0, 503);
+        standby.start().await;
+        sleep(MINUTE / 6).await;
+        assert_eq!(standby.read("none").await, Some(Ok(before)));
+        standby.wait_for_rows(&production.rows).await;
+        scene.decide(|_, _| Some(Outcome::Done));
+        production.write().await;
+        production.stop().await;
+        assert_eq!(promote(&mut standby, "").await.0, 200);
+        assert_eq!(standby.read("strong").await, Some(Ok(production.rows.clone())));
+    });
+}
+
+#[test]
+fn wrong_rows_and_damaged_pages_are_repaired_from_the_store() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let (mut production, mut standby) = begin(&scene, settings(&scene), FOLLOW).await;
+        standby.spoil("INSERT INTO t VALUES ('wrong')");
+        for _ in 0..2 {
+            production.write().await;
+        }
+        wait_for_problem(&mut standby, "repaired").await;
+        standby.wait_for_rows(&production.rows).await;
+        standby.stop().await;
+        standby.damage_a_page();
+        standby.start().await;
+        production.write().await;
+        standby.wait_for_rows(&production.rows).await;
+    });
+}
+
+#[test]
+fn it_goes_on_after_a_pause_that_is_longer_than_the_retention() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let mut settings = settings(&scene);
+        settings["history"]["keep"] = json!("5s");
+        let (mut production, mut standby) = begin(&scene, settings, FOLLOW).await;
+        let next = format!("/log/{:020}.gz", standby.status("standby.index").await.as_u64().unwrap() + 1);
+        standby.kill().await;
+        for exists in [true, false] {
+            while scene.objects.names().iter().any(|(_, name)| name.ends_with(&next)) != exists {
+                production.write().await;
+                sleep(Duration::from_secs(2)).await;
+            }
+        }
+        standby.start().await;
+        standby.wait_for_rows(&production.rows).await;
+    });
+}

@@ -1,0 +1,51 @@
+//! What a standby learns from production's heartbeat. Without it, an idle production would look like a dead one.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::access::identity::{self, CLUSTER};
+use crate::leader::prefix::{FREE_AFTER, HEARTBEAT_INTERVAL_MAX, TIMELINE, last_change, released_after};
+use rqlite_base::world::UnixTime;
+use rqlite_objects::Labels;
+
+/// A running production rewrites its heartbeat within this time, even across a failover.
+pub(super) const SILENT_AFTER: Duration = HEARTBEAT_INTERVAL_MAX.saturating_add(Duration::from_secs(20));
+
+#[derive(Clone, Debug)]
+pub(super) struct Heartbeat {
+    /// Empty if the object store has no heartbeat.
+    pub labels: Labels,
+    /// When it was written, but no later than it was first read.
+    pub time: UnixTime,
+    first_read: Instant,
+}
+
+impl Heartbeat {
+    pub(super) fn new(labels: Labels, now: UnixTime) -> Self {
+        Self { time: identity::time(&labels).unwrap_or_default().min(now), labels, first_read: Instant::now() }
+    }
+
+    pub(super) fn names(&self, timeline: &str) -> bool {
+        self.labels.get(TIMELINE).is_some_and(|named| named == timeline)
+    }
+
+    /// Whether the state after the entry at `index` has all writes that production had at [`Self::time`].
+    pub(super) fn confirms(&self, timeline: &str, index: u64) -> bool {
+        last_change(&self.labels).is_some_and(|(change, _)| change.timeline == timeline && change.index <= index)
+    }
+
+    pub(super) fn has_stopped(&self) -> bool {
+        released_after(&self.labels).is_some()
+    }
+
+    /// Returns how much longer `cluster` has to stay silent to count as gone. Its last archived entry has this `age`.
+    pub(super) fn silence_needed(&self, cluster: &str, age: Duration) -> Duration {
+        if self.labels.get(CLUSTER).is_some_and(|holder| holder == cluster) {
+            released_after(&self.labels).unwrap_or(SILENT_AFTER).saturating_sub(self.first_read.elapsed())
+        } else {
+            // A cluster that was just recovered waits before it takes the heartbeat over.
+            (FREE_AFTER + SILENT_AFTER).saturating_sub(age)
+        }
+    }
+}
