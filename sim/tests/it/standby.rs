@@ -38,6 +38,11 @@ async fn wait_for_problem(node: &mut Node, kind: &str) {
     wait_for_page(node, "/status?key=health", kind).await;
 }
 
+async fn back_up(node: &mut Node, parameters: &str) {
+    let path = format!("/auto-backup?{parameters}");
+    node.wait_for(&path, async |client| client.post(&path, "", MINUTE).await.ok().filter(|it| it.status == 200)).await;
+}
+
 async fn promote(node: &mut Node, parameters: &str) -> (u16, String) {
     let answer = node.client.post(&format!("/auto-backup?promote{parameters}"), "", MINUTE).await.unwrap();
     (answer.status, answer.text().to_string())
@@ -84,7 +89,7 @@ fn the_former_production_comes_back_and_overwrites_nothing() {
         standby.write().await;
         standby.start().await;
         scene.decide(|_, _| None);
-        standby.post("/auto-backup", json!(null), MINUTE).await;
+        back_up(&mut standby, "").await;
         scene.join("second", &standby).await.wait_for_rows(&standby.rows).await;
 
         production.start().await;
@@ -111,7 +116,7 @@ fn it_waits_for_a_person_at_a_fork() {
         production.write().await;
         sleep(MINUTE / 2).await;
         assert_eq!(standby.read("none").await, Some(Ok(before)));
-        copy.post("/auto-backup?promote", json!(null), MINUTE).await;
+        back_up(&mut copy, "promote").await;
         standby.wait_for_rows(&copy.rows).await;
     });
 }
@@ -130,6 +135,11 @@ fn a_delay_holds_writes_back_until_the_promotion() {
         assert_eq!(standby.read("none").await, Some(Ok(before)));
         standby.wait_for_rows(&production.rows).await;
         scene.decide(|_, _| Some(Outcome::Done));
+        // A restart must take back what the stop has said.
+        production.stop().await;
+        production.start().await;
+        sleep(MINUTE / 12).await;
+        assert_eq!(promote(&mut standby, "").await.0, 503);
         production.write().await;
         production.stop().await;
         assert_eq!(promote(&mut standby, "").await.0, 200);

@@ -53,6 +53,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// After this long without a write, the record is only read with the manifest, and no longer before each heartbeat.
 const QUIET_AFTER: Duration = Duration::from_secs(3600);
 
+/// How long a new leader leaves the first heartbeat to its first round.
+const FIRST_BEAT_AFTER: Duration = Duration::from_secs(1);
+
 /// Pause after an examination of the object store has failed.
 const EXAMINATION_PAUSE: Duration = Duration::from_secs(600);
 
@@ -115,11 +118,13 @@ impl AutoBackups {
     /// Looks at the record and the heartbeat in each `interval`, and begins a round if the backups now go elsewhere.
     async fn keep_beating(&self, interval: Duration) {
         let mut pace = Pace::new(&self.store, interval);
+        let mut term = None;
         loop {
-            sleep(interval).await;
+            let _ = timeout(interval, self.until_heartbeat_is_owed(term)).await;
             let is_due = pace.is_due();
             // The first round finds out what the account may do.
             let (Some(view), true) = (self.recorder.view(), self.store.is_leader()) else { continue };
+            term = Some(self.store.leadership().term());
             if is_due && let Err(error) = self.recorder.look_for_strangers().await {
                 tracing::debug!("cannot look for the backups of others: {error}");
             }
@@ -130,6 +135,20 @@ impl AutoBackups {
                 Ok(choice) if before.is_some_and(|before| before != choice) => self.store_changed.notify_one(),
                 Ok(_) => {}
                 Err(failure) => tracing::debug!("cannot renew the heartbeat: {failure}"),
+            }
+        }
+    }
+
+    /// Waits until this node leads in another term than `tried_in`, and its first round hasn't written the heartbeat. That
+    /// may still say that the last leader has stopped, so a standby would take the cluster for gone.
+    async fn until_heartbeat_is_owed(&self, tried_in: Option<u64>) {
+        loop {
+            self.store.wait_for_leadership().await;
+            sleep(FIRST_BEAT_AFTER).await;
+            if self.job.prefix.choice().is_some() || tried_in == Some(self.store.leadership().term()) {
+                self.store.wait_for_role_change().await;
+            } else if self.recorder.view().is_some() && self.health().complete_at.is_some() {
+                return;
             }
         }
     }
