@@ -5,6 +5,7 @@
 //! |---|---|
 //! | [`follower`] | installs base backups, and applies segments |
 //! | [`survey`], [`route`] | decide which timeline they come from |
+//! | [`sightings`] | keeps a wrong clock from stretching the delay |
 //! | [`heartbeat`] | watches production's signs of life |
 //! | [`report`] | says how far behind the standby is |
 //! | [`promotion`] | makes it production |
@@ -15,6 +16,7 @@ mod heartbeat;
 mod promotion;
 mod report;
 mod route;
+mod sightings;
 mod survey;
 
 pub use context::{Settings, Standby};

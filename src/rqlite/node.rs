@@ -654,7 +654,8 @@ async fn open(
     let queue = Queue::start(store.clone(), client.clone(), options, first, api.metrics.clone());
     let cdc = cdc.map(|cdc| Arc::new(Delivery::new(world, &store, cdc, &config.node_id, &api.metrics)));
     let (running, shown) = watch::channel(None);
-    let standby = follow.map(|settings| Arc::new(Standby::new(world, &store, settings, config.follow_delay)));
+    let standby =
+        follow.map(|settings| Arc::new(Standby::new(world, &store, settings, config.follow_delay, backups.is_some())));
     let open = Open { store: store.clone(), queue, cluster: client.clone(), cdc: cdc.clone(), backups: shown, standby };
     assert!(api.open.set(open).is_ok(), "the store is opened once");
     if let Some(cdc) = cdc {

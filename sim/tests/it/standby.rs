@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use bucket::Outcome;
 use serde_json::{Value, json};
+use sim::cluster::object_store::BUCKET;
 use tokio::time::sleep;
 
 use crate::script::{self, BACKUP, NAME, Node, Scene, page};
@@ -28,6 +29,19 @@ async fn begin(scene: &Scene, settings: Value, flags: &'static [&'static str]) -
     let mut standby = scene.start("standby", settings, flags, 0).await;
     standby.wait_for_rows(&production.rows).await;
     (production, standby)
+}
+
+async fn begin_with_one_base(scene: &Scene, flags: &'static [&'static str]) -> (Node, Node) {
+    let mut settings = settings(scene);
+    settings["history"]["base_every"] = json!("1h");
+    begin(scene, settings, flags).await
+}
+
+async fn write_segments(node: &mut Node, count: usize) {
+    for _ in 0..count {
+        node.write().await;
+        node.wait_for_archive().await;
+    }
 }
 
 async fn wait_for_page(node: &mut Node, path: &str, text: &str) {
@@ -56,7 +70,7 @@ fn it_tells_an_idle_production_from_an_outage_and_from_a_dead_one() {
         wait_for_page(&mut standby, "/status?key=standby.production", "idle").await;
         assert_eq!(standby.read("none&freshness=70s").await, Some(Ok(production.rows.clone())));
         production.lose().await;
-        assert!(promote(&mut standby, "").await.1.contains("production may still be running"));
+        assert!(promote(&mut standby, "&force=false").await.1.contains("production may still be running"));
 
         scene.decide(|_, _| Some(Outcome::Refused(503)));
         standby.start().await;
@@ -180,6 +194,71 @@ fn it_goes_on_after_a_pause_that_is_longer_than_the_retention() {
             }
         }
         standby.start().await;
+        standby.wait_for_rows(&production.rows).await;
+    });
+}
+
+#[test]
+fn a_promotion_that_is_refused_for_a_gap_keeps_the_delay() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let (mut production, mut standby) =
+            begin_with_one_base(&scene, &["-follow=/backup.json", "-follow-delay=30s"]).await;
+        let before = production.rows.clone();
+        write_segments(&mut production, 4).await;
+        scene.decide(|_, _| Some(Outcome::Done));
+        production.stop().await;
+        let mut segments = scene.objects.names().into_iter().filter(|(_, name)| name.contains("/log/"));
+        scene.objects.remove(BUCKET, &segments.nth_back(1).unwrap().1);
+        let (_, refusal) = promote(&mut standby, "").await;
+        assert!(refusal.contains("the rest of the archive can't be read"), "{refusal}");
+        assert_eq!(standby.read("none").await, Some(Ok(before)));
+    });
+}
+
+#[test]
+fn the_way_back_from_a_mistaken_promotion_keeps_the_shared_writes() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let (mut production, mut standby) = begin_with_one_base(&scene, FOLLOW).await;
+        scene.decide(|_, _| Some(Outcome::Done));
+        write_segments(&mut production, 3).await;
+        let mut mistake = scene.start("mistake", settings(&scene), FOLLOW, 0).await;
+        mistake.rows.clone_from(&production.rows);
+        mistake.wait_for_rows(&production.rows).await;
+        assert_eq!(promote(&mut mistake, "&force").await.0, 200);
+        mistake.write().await;
+        standby.wait_for_rows(&mistake.rows).await;
+        mistake.lose().await;
+        back_up(&mut production, "promote").await;
+        loop {
+            match standby.read("none").await {
+                Some(Ok(rows)) if rows == production.rows => break,
+                Some(rows) => assert_eq!(rows.as_ref(), Ok(&mistake.rows)),
+                None => {}
+            }
+        }
+    });
+}
+
+#[test]
+fn a_store_that_has_vanished_before_the_promotion_is_reported() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let (production, mut standby) = begin(&scene, settings(&scene), FOLLOW).await;
+        production.lose().await;
+        for (_, name) in scene.objects.names() {
+            scene.objects.remove(BUCKET, &name);
+        }
+        assert_eq!(promote(&mut standby, "&force").await.0, 200);
+        wait_for_problem(&mut standby, "backup_store_lost").await;
+    });
+}
+
+#[test]
+fn a_clock_that_is_ahead_does_not_stretch_the_delay() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let flags = &["-follow=/backup.json", "-follow-delay=5s"];
+        let (mut production, mut standby) = begin(&scene, settings(&scene), flags).await;
+        production.shift_clock(86_400_000);
+        production.write().await;
         standby.wait_for_rows(&production.rows).await;
     });
 }

@@ -34,6 +34,8 @@ impl Evidence {
         }
         let mut is_known = false;
         for (at, source) in record.sources.iter_mut().enumerate() {
+            // A promoted standby knows the store by the backups that it has followed.
+            is_known |= descent.origin.is_promotion() && descent.origin.passed_over.contains(&source.cluster);
             if source.cluster == *cluster {
                 is_known |= at < self.recorded || source.found.is_some();
                 if self.is_of_other_log(source, descent, &leader) {

@@ -9,6 +9,7 @@ use tokio::sync::Notify;
 use tokio::time::timeout;
 
 use super::heartbeat::Heartbeat;
+use super::sightings::Sightings;
 use crate::access::store_errors;
 use crate::config::{self, Restore};
 use crate::leader::prefix::heartbeat_name;
@@ -49,6 +50,8 @@ pub struct Standby {
     pub(super) world: World,
     pub(super) store: Store,
     pub(super) delay: Duration,
+    /// Whether the node has settings for backups, which begin with the promotion.
+    has_backups: bool,
     settings: Mutex<Settings>,
     pub(super) known: Mutex<Known>,
     /// Held by the task that changes the database. `turn_wanted` asks the follower to let go of it.
@@ -63,6 +66,7 @@ pub struct Standby {
 pub(super) struct Known {
     pub position: Option<Position>,
     pub heartbeat: Option<Heartbeat>,
+    pub sightings: Sightings,
     /// Why the last request for the heartbeat has failed, and why the follower's last round has.
     pub outage: Option<String>,
     pub failure: Option<String>,
@@ -76,11 +80,12 @@ pub(super) struct Known {
 }
 
 impl Standby {
-    pub fn new(world: &World, store: &Store, settings: Settings, delay: Duration) -> Self {
+    pub fn new(world: &World, store: &Store, settings: Settings, delay: Duration, has_backups: bool) -> Self {
         Self {
             world: world.clone(),
             store: store.clone(),
             delay,
+            has_backups,
             settings: Mutex::new(settings),
             known: Mutex::default(),
             turn: Default::default(),
@@ -101,6 +106,14 @@ impl Standby {
         {
             *self.settings.lock() = new;
         }
+    }
+
+    /// Says why the node would make no backups as production, if that is so.
+    pub(super) fn backup_warning(&self) -> Option<String> {
+        (!self.has_backups).then(|| match config::backup(&self.world, &self.settings().path) {
+            Ok(_) => "this node makes no backups until it is restarted".into(),
+            Err(why) => format!("this node makes no backups: {why}"),
+        })
     }
 
     pub(super) fn explain(&self, error: RestoreError) -> String {

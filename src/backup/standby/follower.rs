@@ -25,7 +25,7 @@ use rqlite_db::command::{is_archived_as_base, needs_later_release};
 use rqlite_db::database::Replacement;
 use rqlite_objects::{self as objects, Bucket};
 use rqlite_store::archive::{Archived, IndexedDigest};
-use rqlite_store::points::EntryId;
+use rqlite_store::points::{EntryId, TimelineEntry};
 use rqlite_store::standby::Position;
 
 /// How often a standby asks for the next segment, for the heartbeat, and whether its [`Survey`] still holds.
@@ -138,7 +138,16 @@ impl<'a> Follower<'a> {
         known.download = None;
         stepped?;
         known.failure = None;
+        known.sightings.note(self.ends(), self.standby.delay);
         known.confirmation().into_iter().for_each(|heartbeat| store.standby().note_current_at(heartbeat.time));
+        Ok(())
+    }
+
+    /// Reads the segments that no base backup can stand in for, without applying them.
+    pub(super) async fn check_log(mut self) -> Result<(), RestoreError> {
+        let applied = self.standby.store.standby().position().await.map_or(0, |position| position.index());
+        let first = 1 + self.survey.own.bases.iter().map(|base| base.index).fold(applied, u64::max);
+        while self.survey.route == Route::Stay && self.read(first.max(self.log.next.unwrap_or(0))).await? {}
         Ok(())
     }
 
@@ -198,15 +207,27 @@ impl<'a> Follower<'a> {
         }
     }
 
-    fn is_due(&self, time: UnixTime) -> bool {
-        self.delay.is_zero() || self.standby.world.clock.now().since(time) >= self.delay
+    /// Returns entries that the archive is known to have.
+    fn ends(&self) -> Vec<TimelineEntry> {
+        let Survey { own, chosen, end, .. } = &self.survey;
+        let read = self.log.waiting.back().map_or(0, |entry| entry.index);
+        let base = chosen.bases.last().map_or(0, |base| base.index);
+        [(own, read.max(*end)), (chosen, base)]
+            .map(|(of, index)| TimelineEntry { timeline: of.name.clone(), index })
+            .into()
+    }
+
+    fn is_due(&self, timeline: &Timeline, index: u64, time: UnixTime) -> bool {
+        self.delay.is_zero()
+            || self.standby.world.clock.now().since(time) >= self.delay
+            || self.standby.known.lock().sightings.is_old(&timeline.name, index)
     }
 
     /// If a base backup has to replace the database now, returns its timeline, with only the base backups that would do.
     fn wanted_bases(&self, position: Option<&Position>) -> Option<Timeline> {
         let Survey { route, chosen, own, .. } = &self.survey;
-        let is_due = |Indexed { object, .. }: &Indexed| {
-            self.is_due(timelines::times(&object.name).map_or(object.written, |times| times.time))
+        let is_due = |timeline: &Timeline, Indexed { index, object }: &Indexed| {
+            self.is_due(timeline, *index, timelines::times(&object.name).map_or(object.written, |times| times.time))
         };
         let only = |timeline: &Timeline, fits: &dyn Fn(&Indexed) -> bool| {
             let bases: Vec<Indexed> = timeline.bases.iter().filter(|base| fits(base)).cloned().collect();
@@ -215,18 +236,18 @@ impl<'a> Follower<'a> {
         let Some(position) = position else {
             // If the timeline is younger than the delay, its oldest state comes closest.
             let oldest = || Timeline { bases: Vec::from_iter(chosen.bases.first().cloned()), ..chosen.clone() };
-            return Some(only(chosen, &is_due).unwrap_or_else(oldest));
+            return Some(only(chosen, &|base| is_due(chosen, base)).unwrap_or_else(oldest));
         };
-        let known = self.standby.known.lock();
         let is_damaged = self.standby.store.damage().is_damaged();
         let helps = |base: &Indexed| {
+            let known = self.standby.known.lock();
             let is_untried = Some(&base.object.name) > known.repaired_from.as_ref();
             is_damaged
                 || known.differs_at.is_some() && is_untried
                 || self.log.dead_end.is_some() && base.index > position.index()
         };
-        only(chosen, &|base| *route != Route::Stay && is_due(base))
-            .or_else(|| only(own, &|base| helps(base) && (base.index <= position.shown.index || is_due(base))))
+        only(chosen, &|base| *route != Route::Stay && is_due(chosen, base))
+            .or_else(|| only(own, &|base| helps(base) && (base.index <= position.shown.index || is_due(own, base))))
     }
 
     /// Replaces the database at `position` with the newest base backup of `timeline` that can be read.
@@ -317,8 +338,10 @@ impl<'a> Follower<'a> {
     fn due_entries(&self, position: &Position) -> Result<Vec<Archived>, RestoreError> {
         let database = self.standby.store.standby();
         let upto = self.log.digest.map_or(u64::MAX, |digest| digest.index);
-        let is_due =
-            |entry: &Archived| entry.index <= position.shown.index || entry.time().is_none_or(|time| self.is_due(time));
+        let is_due = |entry: &Archived| {
+            entry.index <= position.shown.index
+                || entry.time().is_none_or(|time| self.is_due(&self.survey.own, entry.index, time))
+        };
         let obstacle = |Archived { index, command, .. }: &Archived| match command.as_ref()? {
             command if is_archived_as_base(command) => {
                 Some(RestoreError::damaged(timelines::missing_load(&self.survey.own.directory, *index)))
@@ -329,7 +352,7 @@ impl<'a> Follower<'a> {
         };
         let next = &self.log.waiting[0];
         if !is_due(next) {
-            // An entry from a clock that was ahead may block the way for long, which the lag has to show.
+            // An entry from a clock that was ahead says nothing about the lag.
             next.time()
                 .filter(|time| *time <= self.standby.world.clock.now())
                 .inspect(|time| database.note_current_at(*time));

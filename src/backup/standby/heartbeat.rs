@@ -39,13 +39,17 @@ impl Heartbeat {
         released_after(&self.labels).is_some()
     }
 
-    /// Returns how much longer `cluster` has to stay silent to count as gone. Its last archived entry has this `age`.
-    pub(super) fn silence_needed(&self, cluster: &str, age: Duration) -> Duration {
-        if self.labels.get(CLUSTER).is_some_and(|holder| holder == cluster) {
-            released_after(&self.labels).unwrap_or(SILENT_AFTER).saturating_sub(self.first_read.elapsed())
-        } else {
+    /// Returns how much longer `cluster` has to stay silent to count as gone, and why. Its last archived entry has this
+    /// `age`.
+    pub(super) fn silence_needed(&self, cluster: &str, age: Duration) -> (Duration, &'static str) {
+        if self.labels.get(CLUSTER).is_none_or(|holder| holder != cluster) {
             // A cluster that was just recovered waits before it takes the heartbeat over.
-            (FREE_AFTER + SILENT_AFTER).saturating_sub(age)
+            return ((FREE_AFTER + SILENT_AFTER).saturating_sub(age), "production has no heartbeat of its own yet");
         }
+        let (silence, why) = match released_after(&self.labels) {
+            Some(silence) => (silence, "production's leader has stopped, but another of its nodes may take over"),
+            None => (SILENT_AFTER, "production may still be running"),
+        };
+        (silence.saturating_sub(self.first_read.elapsed()), why)
     }
 }

@@ -67,7 +67,7 @@ impl Standby {
     /// A dry run only finds out whether production is gone. Beyond that step, the promotion goes on without its caller.
     pub async fn promote(self: &Arc<Self>, is_forced: bool, is_dry_run: bool) -> Result<Promoted, Refusal> {
         let position = self.known.lock().position.clone().ok_or(Refusal::NoDatabase)?;
-        let mut doubts = Doubts { is_forced, warnings: Vec::new() };
+        let mut doubts = Doubts { is_forced, warnings: Vec::from_iter(self.backup_warning()) };
         let settings = Box::pin(self.check_production(&position.descent.cluster, &mut doubts)).await?;
         if is_dry_run {
             return Ok(self.describe(&position.timeline, position.index(), doubts));
@@ -88,12 +88,11 @@ impl Standby {
             Ok(Newest { tail: Some(tail), .. }) => {
                 let age = self.world.clock.now().since(tail.last.map_or(tail.written, |last| last.time));
                 let heartbeat = self.known.lock().heartbeat.clone().expect("it was just read");
-                let wait = heartbeat.silence_needed(&tail.cluster, age);
+                let (wait, why) = heartbeat.silence_needed(&tail.cluster, age);
                 if !wait.is_zero() {
                     let seconds = wait.as_secs() + 1;
                     doubts.raise(format!(
-                        "production may still be running, and counts as gone only after {seconds} more seconds \
-                         without a sign of life"
+                        "{why}, so it counts as gone only after {seconds} more seconds without a sign of life"
                     ))?;
                 }
             }
@@ -119,7 +118,7 @@ impl Standby {
         }
         let mut record = Record::default();
         if let Some(settings) = settings {
-            match self.read_rest(settings).await {
+            match self.read_rest(settings, doubts.is_forced).await {
                 Ok(found) => record = found,
                 Err(error) => {
                     doubts.raise(format!("the rest of the archive can't be read: {}", self.explain(error)))?
@@ -148,21 +147,27 @@ impl Standby {
             ..Origin::default()
         };
         let promoted = self.describe(&position.timeline, position.index(), doubts);
-        self.store.standby().promote(&position, &origin).await.map_err(|error| Refusal::Failed(error.to_string()))?;
+        let location = self.settings().restore.location.to_string();
+        let promoting = self.store.standby().promote(&position, &origin, location);
+        promoting.await.map_err(|error| Refusal::Failed(error.to_string()))?;
         self.world.chaos.note(Event::StandbyPromoted);
         let Promoted { at, current_at, warnings } = &promoted;
         tracing::info!(
             "this standby was promoted at {at}, with all writes of the former production until {current_at}"
         );
-        warnings.iter().for_each(|warning| tracing::warn!("the promotion was forced, although {warning}"));
+        warnings.iter().for_each(|warning| tracing::warn!("it was promoted although {warning}"));
         Ok(promoted)
     }
 
     /// Applies the rest of the archive without the delay. Returns the record.
-    async fn read_rest(&self, settings: Settings) -> Result<Record, RestoreError> {
+    async fn read_rest(&self, settings: Settings, is_forced: bool) -> Result<Record, RestoreError> {
         let mut retries = 1..ATTEMPTS;
         loop {
             let reading = async {
+                // A promotion that is refused for a gap must not have used up the delay.
+                if !is_forced && !self.delay.is_zero() {
+                    Follower::begin(self, settings.clone(), self.delay).await?.check_log().await?;
+                }
                 let mut follower = Follower::begin(self, settings.clone(), Duration::ZERO).await?;
                 follower.catch_up().await.map(|()| follower.survey.record)
             };

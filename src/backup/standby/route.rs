@@ -1,5 +1,7 @@
 //! Decides, without I/O, whether a standby may go where a recovery would.
 
+use std::cmp::min_by_key;
+
 use crate::lineage::history::Writes;
 use crate::lineage::record::{Record, Source, Status};
 use rqlite_store::ids::RunId;
@@ -46,8 +48,11 @@ pub(super) fn first_readable(record: &Record, timeline: &str, base: EntryId, pos
     }
     let shown = shown(record, position);
     let Some(source) = record.source_of(timeline) else { return base };
-    let mut entries = [base].into_iter().chain(source.found.as_ref().map(|found| found.last));
-    entries.find(|entry| source.history.at(*entry).contains(&shown)).unwrap_or(base)
+    let last = source.found.as_ref().map_or(base, |found| found.last);
+    let complete = [base, last].into_iter().find(|entry| source.history.at(*entry).contains(&shown));
+    // If a person has chosen a timeline without some of those writes, reads go back only to where the two have parted.
+    let shared = shown.of_run(&source.history.log).map(|mark| min_by_key(mark.entry, last, |entry| entry.index));
+    complete.or(shared.filter(|shared| shared.index > base.index)).unwrap_or(base)
 }
 
 /// Returns the writes that clients of the standby may have seen.

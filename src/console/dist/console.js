@@ -179,6 +179,18 @@ promote <small>(docs/guide/disaster-recovery.md#promote-a-cluster)</small> the c
 <h3 id="help-the-log-archive-has-a-gap" tabindex="-1">The log archive has a gap</h3>
 <p>Objects were removed or damaged <small>(docs/guide/point-in-time-recovery.md#if-objects-are-removed)</small>; <code>/status?key=auto_backups.history.gaps</code> names them. The leader has made a
 new base backup, so only the recovery points in the gap are lost. Check the lifecycle rules of the bucket.</p>
+<h2 id="help-standbys" tabindex="-1">Standbys</h2>
+<h3 id="help-a-standby-doesnt-follow" tabindex="-1">A standby doesn&#39;t follow</h3>
+<p>The message says why. The standby <small>(docs/guide/standby.md)</small> keeps its data, answers reads, and tries again every ten seconds. If several clusters have
+written to the store, promote <small>(docs/guide/disaster-recovery.md#promote-a-cluster)</small> the right one. After a gap in the log archive, it waits for
+production&#39;s next base backup.</p>
+<h3 id="help-a-standby-is-behind" tabindex="-1">A standby is behind</h3>
+<p>It may lack writes that are more than two minutes older than its delay. Look at production first: it may be down, or its backups may fail.
+A recovered cluster that gets no writes shows its first sign of life after five minutes. If production is lost, promote the standby <small>(docs/guide/standby.md#promote-it)</small>.</p>
+<h3 id="help-the-former-production-has-more-writes" tabindex="-1">The former production has more writes</h3>
+<p>This cluster is a promoted standby, and the cluster that it has replaced has writes that it lacks. Make sure that no client still uses that one.
+<code>rqlited -history STORE</code> shows where the timeline in the message ends, and <code>rqlited -restore-from STORE -at TIMELINE/INDEX old.sqlite</code> restores
+it, so that you can copy the rows. The report ends when retention removes that timeline.</p>
 <h2 id="help-other-work-stops" tabindex="-1">Other work stops</h2>
 <h3 id="help-a-bug-has-ended-some-work" tabindex="-1">A bug has ended some work</h3>
 <p>The server has a bug that a request, or a duty of the automatic backups, has run into. The request got a 500 <code>internal error</code>, or its response was

@@ -266,7 +266,12 @@ fn remedy(api: &Api, store: &Store) -> (String, Remedy) {
     let config = if config.contains('?') { format!("'{config}'") } else { config };
     let commands =
         format!("`rqlited -restore-from {config} -at latest good.sqlite`, then `.restore good.sqlite` in the shell");
-    (format!("{ALONE}. Restore {source}: {commands}"), Remedy::Restore)
+    let loss = if has_timeline {
+        ""
+    } else {
+        ". That drops all writes since the backup, so first read out those that you need"
+    };
+    (format!("{ALONE}. Restore {source}: {commands}{loss}"), Remedy::Restore)
 }
 
 /// Reports a repair until an operator has removed the old file.
@@ -282,7 +287,8 @@ fn repair(api: &Api, store: &Store, memory: &mut Memory) -> Option<Problem> {
         memory.repairs = repairs;
         memory.repaired_at = (!is_kept).then(Instant::now);
     }
-    let source = if store.is_standby() { "a base backup" } else { "another node" };
+    let source =
+        if api.config.follow.is_some() && store.members().list().len() <= 1 { "a base backup" } else { "another node" };
     let text =
         format!("the data of this node was wrong, and was replaced by that of {source}: check its disk and memory");
     let text = match memory.repaired_at {

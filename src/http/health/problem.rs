@@ -70,7 +70,7 @@ kinds! {
     CLEANUP_FAILS = "cleanup_fails", Warning, "old-backups-arent-removed", Some("old backups are removed again");
     NOT_CURRENT = "backups_not_current", Warning, "a-recovery-wouldnt-take-this-cluster", Some("a recovery would take this cluster");
     STORE_LOST = "backup_store_lost", Error, "the-store-has-vanished", Some("the store of the backups is the known one");
-    STANDBY_STALLED = "standby_stalled", Error, "a-standby-doesnt-follow", Some("the standby follows the store again");
+    STANDBY_STALLED = "standby_stalled", Error, "a-standby-doesnt-follow", Some("the standby is no longer stalled");
     STANDBY_BEHIND = "standby_behind", Warning, "a-standby-is-behind", Some("the standby is no longer behind");
     LEFT_BEHIND = "writes_left_behind", Advice, "the-former-production-has-more-writes", None;
     CHANGES_FAIL = "changes_fail", Error, "changes-arent-delivered", None;

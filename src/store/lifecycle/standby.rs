@@ -261,12 +261,19 @@ impl StandbyDatabase {
         attempt.await.map_err(|_| Error::NotReady)?
     }
 
-    /// Makes this node the leader of a new cluster, which begins with the database at `position`.
-    pub async fn promote(self: &Arc<Self>, position: &Position, origin: &Origin) -> Result<(), Error> {
+    /// Makes this node the leader of a new cluster, which begins with the database at `position`. That came from the
+    /// backups in `location`.
+    pub async fn promote(
+        self: &Arc<Self>,
+        position: &Position,
+        origin: &Origin,
+        location: String,
+    ) -> Result<(), Error> {
         let incarnation = draw_id(&self.world);
         let mut first =
             first_state(&self.world, &self.options, position.index(), &incarnation, &BTreeMap::new(), origin);
         first.times = Times { scheduled_ms: first.time_ms, restored_ms: first.time_ms, unsaved_ms: 0 };
+        first.backup_location = location;
         self.change(|_, machine| machine.begin_promotion(first)).await?;
         loop {
             match self.checkpoint().await? {

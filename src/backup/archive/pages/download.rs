@@ -181,7 +181,11 @@ impl PagedBase {
         let is_whole = keys == all;
         if !is_whole {
             *received += all.difference(&keys).map(|key| u64::from(self.root.objects[key].size)).sum::<u64>();
-            on_progress(&format!("continuing an earlier download: {} of {} objects are left", keys.len(), all.len()));
+            on_progress(&format!(
+                "continuing with the pages that are here: {} of {} objects are left",
+                keys.len(),
+                all.len()
+            ));
         }
         let output =
             Arc::new(move |first, bytes: &[u8]| pages.write(bytes, u64::from(first) * page_size as u64, page_size));

@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::api::{Call, Failure, Params, Permission, Response};
 use crate::middleware::proxy;
-use crate::requests::params::{Forwarding, parameters};
+use crate::requests::params::{Forwarding, Kind, parameters, value};
 use crate::responses::error::cause;
 use crate::responses::response;
 use rqlite_backup::backups::AutoBackups;
@@ -24,6 +24,11 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// A follower waits this much longer than the leader, so that the client gets the leader's reason for a timeout.
 const FORWARDING_MARGIN: Duration = Duration::from_secs(5);
 
+/// A flag that, unlike those of rqlite, `=false` doesn't turn on.
+pub(crate) struct Consent(bool);
+
+value!(Consent, Kind::Flag, |text| Consent(matches!(text, Some("" | "true" | "1"))));
+
 parameters! {
     pub(crate) struct BackUpNow {
         /// Also makes a full backup, although the log archive has every write.
@@ -34,7 +39,7 @@ parameters! {
         /// With `promote`: only shows what the others have that this cluster lacks.
         dry_run: bool,
         /// With `promote`: promotes a standby even if production may still be running, or has writes that it can't get.
-        force: bool,
+        force: Consent,
         forwarding: Forwarding,
     }
 }
@@ -43,7 +48,7 @@ pub(crate) async fn handle(call: Call, Params(params): Params<BackUpNow>) -> Res
     if params.dry_run && !params.promote {
         return Err(Failure::invalid("dry_run needs promote"));
     }
-    if params.force && !params.promote {
+    if params.force.0 && !params.promote {
         return Err(Failure::invalid("force needs promote"));
     }
     // Retention will delete what is set aside. An account that only makes backups must not be able to cause that.
@@ -53,7 +58,7 @@ pub(crate) async fn handle(call: Call, Params(params): Params<BackUpNow>) -> Res
     if let Some(standby) = call.api.standby().filter(|_| params.promote) {
         // The answer doesn't wait for the first backup, which has to read the whole database.
         let promoted =
-            standby.promote(params.force, params.dry_run).await.map_err(|why| Failure::RetryLater(cause(why)))?;
+            standby.promote(params.force.0, params.dry_run).await.map_err(|why| Failure::RetryLater(cause(why)))?;
         return Ok(response::ok(
             response::JSON,
             format!("{}\n", serde_json::json!({"standby": promoted, "set_aside": []})),

@@ -63,7 +63,8 @@ impl Damage {
             self.scrubbing.lock().is_computing = true;
             self.scrub(scrub, started).await;
         }
-        let mut rest = REST_MIN;
+        // A standby can repair itself only until its promotion, for which it may just have been started.
+        let mut rest = if self.options.follows { Duration::ZERO } else { REST_MIN };
         let mut known = None;
         loop {
             // Newly found corruption starts the next pass at once, because the pass may show that the node can repair
