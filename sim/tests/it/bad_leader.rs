@@ -106,6 +106,16 @@ fn a_leader_that_nobody_can_call_gives_way() {
 }
 
 #[test]
+fn a_leader_gives_way_to_followers_that_have_met_at_another_address() {
+    script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
+        nodes[2].client.get("/nodes", CALL_TIMEOUT).await.unwrap();
+        nodes[1].move_away().await;
+        script::retry_post(&mut nodes[1].client, "/db/execute", WRITE).await;
+        replace_leader(&mut nodes, LastingFault::Shielded, 16).await;
+    });
+}
+
+#[test]
 fn a_leader_whose_disk_is_full_gives_way_to_a_node_with_space() {
     script::three_nodes("0..2", Conditions::default(), async |mut nodes| {
         nodes[1].disk.set_sync_time(Duration::from_millis(20));

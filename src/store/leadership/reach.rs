@@ -1,6 +1,7 @@
 //! Finds out to which voters a follower can open connections. It needs them to forward requests, and to win an
 //! election. Heartbeats don't tell: they travel on connections that the leader has opened, perhaps long ago.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -25,9 +26,11 @@ pub async fn watch(store: Store) {
     }
 }
 
-/// Returns the id of `voter` unless it answers on a new connection.
+/// Returns the id of `voter` unless it answers on a new connection. If it has moved, either the membership or its last
+/// hello may have the old address, and followers seldom get a hello from each other.
 async fn if_unreachable(members: &Members, voter: Member) -> Option<String> {
     let announced = members.hello(&voter.id).map(|hello| hello.raft_addr).filter(|address| !address.is_empty());
-    let hello = members.client.probe(&announced.unwrap_or(voter.node.raft_addr)).await;
-    hello.is_none_or(|hello| hello.node_id != voter.id).then_some(voter.id)
+    let addresses = BTreeSet::from_iter(announced.into_iter().chain([voter.node.raft_addr]));
+    let hellos = join_all(addresses.iter().map(|address| members.client.probe(address))).await;
+    hellos.into_iter().flatten().all(|hello| hello.node_id != voter.id).then_some(voter.id)
 }

@@ -70,6 +70,12 @@ impl Node {
         self.start_with(&[]).await;
     }
 
+    /// Restarts the node with another Raft address.
+    pub async fn move_away(&self) {
+        self.shared.move_away(self.name());
+        self.start().await;
+    }
+
     /// Starts the node, and tells it to join the cluster of `member`.
     pub async fn join(&self, member: &Self) {
         let join = format!("-join={}", member.raft_addr()).leak();
