@@ -178,7 +178,7 @@ groups:
           severity: warning
         annotations:
           summary: "The standby {{ $labels.instance }} may lack writes of production"
-          runbook: docs/guide/troubleshooting.md#standbys
+          runbook: docs/guide/troubleshooting.md#a-standby-doesnt-follow
       - alert: RqliteFlagIgnored
         expr: rqlite_problem{kind="flag_ignored"} == 1
         for: 5m

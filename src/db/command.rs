@@ -23,7 +23,6 @@ pub use generated::{
     LoadContent, Parameter, Recompute, Restore, RowCounts, Settings, Statement, Step, StreamState, Transaction,
 };
 pub use generated::{DutyRecord, Outline, Rowids, Saved, Undo, Vacuum, VacuumPlace, command::Kind, parameter::Value};
-use rqlite_base::format_version;
 pub use statements::{Borrowed, Execute, Statements};
 
 /// Maximum size in bytes of a request's body with SQL statements. It is defined here because limits in several crates
@@ -56,13 +55,13 @@ pub fn chooses_database(command: &[u8]) -> bool {
     kind_number(command).is_some_and(|kind| CHOICES.contains(&kind))
 }
 
-/// Whether the encoded `command` raises the format version beyond what this program knows.
-pub fn needs_later_release(command: &Bytes) -> bool {
+/// Returns the format version that the encoded `command` sets, if it sets one.
+pub fn format_version_of(command: &Bytes) -> Option<u32> {
     let kind = kind_number(command).filter(|kind| VERSIONED.contains(kind));
     match kind.and_then(|_| Command::decode(command.clone()).ok()?.kind) {
-        Some(Kind::Settings(settings)) => settings.format_version > Some(format_version::LATEST),
-        Some(Kind::Recompute(recompute)) => recompute.format_version > format_version::LATEST,
-        _ => false,
+        Some(Kind::Settings(settings)) => settings.format_version,
+        Some(Kind::Recompute(recompute)) => Some(recompute.format_version),
+        _ => None,
     }
 }
 

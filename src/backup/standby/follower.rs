@@ -20,8 +20,9 @@ use crate::archive::restoring::log_reader::LogReader;
 use crate::archive::restoring::restore::{Access, Replaying};
 use crate::archive::timelines::{self, Indexed, Timeline};
 use crate::recovery::restore_error::RestoreError;
+use rqlite_base::format_version;
 use rqlite_base::world::{Event, UnixTime};
-use rqlite_db::command::{is_archived_as_base, needs_later_release};
+use rqlite_db::command::{format_version_of, is_archived_as_base};
 use rqlite_db::database::Replacement;
 use rqlite_objects::{self as objects, Bucket};
 use rqlite_store::archive::{Archived, IndexedDigest};
@@ -346,7 +347,7 @@ impl<'a> Follower<'a> {
             command if is_archived_as_base(command) => {
                 Some(RestoreError::damaged(timelines::missing_load(&self.survey.own.directory, *index)))
             }
-            command => needs_later_release(command).then(|| {
+            command => (format_version_of(command)? > format_version::LATEST).then(|| {
                 RestoreError::Incompatible("production runs a later release of rqlited; upgrade this standby".into())
             }),
         };
