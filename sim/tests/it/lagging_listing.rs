@@ -95,3 +95,30 @@ fn a_recovery_takes_no_backup_of_an_unknown_predecessor_for_the_newest() {
 fn timeline(point: &str) -> &str {
     point.split('/').next().unwrap()
 }
+
+/// The record that the recovery has read first doesn't say that the timeline has the writes of the full backup.
+#[test]
+fn a_listing_that_hangs_across_an_election_makes_no_conflict() {
+    script::with_store("0..1", async |scene: Scene| {
+        scene.decide(|_, _| Some(Outcome::Done));
+        let mut node = scene.start_first(&json!({"interval": "1h", "history": {"every": "1s"}})).await;
+        for _ in 0..3 {
+            node.write().await;
+            assert_eq!(node.client.post("/auto-backup?full", "", Duration::from_secs(60)).await.unwrap().status, 200);
+        }
+        sleep(Duration::from_secs(5)).await;
+        node.kill().await;
+        let mut hanging = 0..1;
+        scene.decide(move |what, _| {
+            Some(if what == "ListObjectsV2" && hanging.next().is_some() { Outcome::Never } else { Outcome::Done })
+        });
+        let going_on = async {
+            sleep(Duration::from_secs(5)).await;
+            node.start().await;
+            node.write().await;
+        };
+        let settings = json!({"timeout": "5m"});
+        let (restored, ()) = futures::join!(scene.restored(NAME, &settings), going_on);
+        assert_eq!(restored, node.rows);
+    });
+}

@@ -3,7 +3,7 @@
 use super::full_backup::{self, FullBackup};
 use super::restore_error::RestoreError;
 use super::target::RecoverySource;
-use crate::access::document::Document;
+use crate::access::document::{ATTEMPTS_MAX, Document};
 use crate::access::identity::{self, Origin};
 use crate::archive::timelines;
 use crate::archive::view::tail::TimelineEnd;
@@ -39,7 +39,7 @@ impl Newest {
         let is_chosen = !settings.cluster.is_empty();
         let settings = &shared_settings(bucket, settings).await?;
         let name = settings.location.name();
-        let mut evidence = Evidence::gather(bucket, settings).await?;
+        let mut evidence = Evidence::gather_settled(bucket, settings).await?;
         let mut warnings = evidence.doubts(settings)?;
         if settings.copy {
             if let Verdict::Incomplete(source) = evidence.verdict(settings) {
@@ -123,6 +123,22 @@ impl Newest {
 }
 
 impl Evidence {
+    /// Gathers the evidence, and again if it shows a conflict although the record has changed meanwhile. Beside a running
+    /// cluster, the objects can be newer than the record that was read, which then can't explain them.
+    async fn gather_settled(bucket: &dyn Bucket, settings: &Restore) -> Result<Self, RestoreError> {
+        let record = Record::name(settings.location.name());
+        let mut retries = 1..ATTEMPTS_MAX;
+        loop {
+            let evidence = Self::gather(bucket, settings).await?;
+            let is_outdated = matches!(evidence.verdict(settings), Verdict::Ask(_))
+                && evidence.version.is_some()
+                && bucket.head(&record).await?.map(|found| found.version) != evidence.version;
+            if !is_outdated || retries.next().is_none() {
+                return Ok(evidence);
+            }
+        }
+    }
+
     /// Applies the rule to the sources among which the `settings` let a recovery choose.
     pub(crate) fn verdict(&self, settings: &Restore) -> Verdict<'_> {
         if settings.cluster.is_empty() {
