@@ -45,6 +45,11 @@ fn a_leader_that_has_got_a_snapshot_archives_the_load_before_it() {
         first.rows = vec!["loaded".into()];
         first.write().await;
         first.client.post("/snapshot?trailing_logs=1", "", CALL_TIMEOUT).await.unwrap();
+        // Raft postpones the purge while it tries to send these entries.
+        let purged = async |client: &mut _| {
+            script::page(client, "/status?key=store.raft.bolt.first").await.filter(|first| *first != 0)
+        };
+        first.wait_for("the purge of the log", purged).await;
         third.start().await;
         tokio::time::sleep(TRANSFER_TIME).await;
         hand_over(&mut first.client, third.name()).await;
