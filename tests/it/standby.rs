@@ -38,6 +38,7 @@ fn it_reads_and_refuses_the_rest_with_the_reason() {
             answer.text()
         );
     }
+    assert_eq!(standby.post("/auto-backup?promote&force&full", "").status, 400);
     for path in ["/db/query", "/db/request"] {
         assert_eq!(standby.post(&format!("{path}?freshness=1h"), read).json()["results"][0]["values"], json!([[1]]));
         assert_eq!(standby.post(&format!("{path}?freshness=1ns"), read).json()["error"], "stale read");

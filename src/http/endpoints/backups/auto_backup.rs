@@ -24,7 +24,7 @@ const TIMEOUT_MAX: Duration = Duration::from_secs(365 * 24 * 3600);
 /// A follower waits this much longer than the leader, so that the client gets the leader's reason for a timeout.
 const FORWARDING_MARGIN: Duration = Duration::from_secs(5);
 
-/// A flag that, unlike those of rqlite, `=false` doesn't turn on.
+/// A flag that stays off with `=false`. The flags of rqlite are on with any value.
 pub(crate) struct Consent(bool);
 
 value!(Consent, Kind::Flag, |text| Consent(matches!(text, Some("" | "true" | "1"))));
@@ -57,6 +57,9 @@ pub(crate) async fn handle(call: Call, Params(params): Params<BackUpNow>) -> Res
     }
     if let Some(standby) = call.api.standby().filter(|_| params.promote) {
         // The answer doesn't wait for the first backup, which has to read the whole database.
+        if params.full {
+            return Err(Failure::invalid("a standby can't make a full backup; promote it first, without full"));
+        }
         let promoted =
             standby.promote(params.force.0, params.dry_run).await.map_err(|why| Failure::RetryLater(cause(why)))?;
         return Ok(response::ok(
