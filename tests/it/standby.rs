@@ -4,6 +4,8 @@ use harness::node::{Node, get};
 use serde_json::json;
 use tempfile::{TempDir, tempdir};
 
+use crate::extensions;
+
 /// Returns a store, its production with the table `t`, and a standby.
 fn begin() -> (TempDir, Node, Node) {
     let store = tempdir().unwrap();
@@ -65,6 +67,24 @@ fn it_follows_a_large_load_and_a_boot() {
         wait_for_rows(&production, &standby);
     }
     assert!(!standby.log().contains("differs"), "{}", standby.log());
+}
+
+#[test]
+fn it_needs_the_extensions_of_production() {
+    let (store, directory) = (tempdir().unwrap(), tempdir().unwrap());
+    let (path, extension) = (store.path().to_str().unwrap(), extensions::build(directory.path()));
+    let production = Node::started(&["-backup", path, "-extensions-path", &extension]);
+    production.execute("CREATE TABLE t AS SELECT twice(1) AS a");
+    assert_eq!(production.post("/auto-backup", "").status, 200);
+    let standby = Node::started(&["-follow", path, "-extensions-path", &extension]);
+    production.execute("INSERT INTO t VALUES (twice(20))");
+    wait_for_rows(&production, &standby);
+    let read = standby.post("/db/query", r#"["SELECT twice(sum(a)) FROM t"]"#).json();
+    assert_eq!(read["results"][0]["values"], json!([[84]]));
+
+    let mut lacking = Node::temporary(&["-follow", path]);
+    lacking.spawn();
+    lacking.expect_log("-extensions-path");
 }
 
 #[test]

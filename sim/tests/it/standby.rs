@@ -78,6 +78,7 @@ fn it_tells_an_idle_production_from_an_outage_and_from_a_dead_one() {
         wait_for_problem(&mut standby, "standby_stalled").await;
         assert_eq!(standby.status("standby.production").await, "unknown");
         assert!(promote(&mut standby, "").await.1.contains("it is unknown whether production still runs"));
+        assert!(promote(&mut standby, "&timeout=1ms").await.1.contains("hasn't ended in time"));
 
         scene.decide(|operation, _| {
             assert!(["HeadObject", "GetObject", "ListObjectsV2"].contains(&operation), "{operation}");
@@ -180,11 +181,15 @@ fn wrong_rows_and_damaged_pages_are_repaired_from_the_store() {
 }
 
 #[test]
-fn it_goes_on_after_a_pause_that_is_longer_than_the_retention() {
+fn after_a_pause_that_is_longer_than_the_retention_it_fetches_only_what_differs() {
     script::with_store(SEEDS, async |scene: Scene| {
         let mut settings = settings(&scene);
         settings["history"]["keep"] = json!("5s");
         let (mut production, mut standby) = begin(&scene, settings, FOLLOW).await;
+        let fill = "CREATE TABLE IF NOT EXISTS ballast AS SELECT randomblob(2000000)";
+        production.post("/db/execute", json!([fill]), MINUTE).await;
+        production.write().await;
+        standby.wait_for_rows(&production.rows).await;
         let next = format!("/log/{:020}.gz", standby.status("standby.index").await.as_u64().unwrap() + 1);
         standby.kill().await;
         for exists in [true, false] {
@@ -193,8 +198,14 @@ fn it_goes_on_after_a_pause_that_is_longer_than_the_retention() {
                 sleep(Duration::from_secs(2)).await;
             }
         }
+        production.wait_for_archive().await;
+        production.lose().await;
+        scene.objects.take_traffic();
         standby.start().await;
         standby.wait_for_rows(&production.rows).await;
+        let downloaded = scene.objects.take_traffic().downloaded;
+        println!("downloaded {downloaded} bytes");
+        assert!(downloaded < 200_000, "{downloaded} bytes, of a database of 2 MB");
     });
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::api::{Call, Failure, Params, Permission, Response};
 use crate::middleware::proxy;
@@ -60,8 +60,11 @@ pub(crate) async fn handle(call: Call, Params(params): Params<BackUpNow>) -> Res
         if params.full {
             return Err(Failure::invalid("a standby can't make a full backup; promote it first, without full"));
         }
-        let promoted =
-            standby.promote(params.force.0, params.dry_run).await.map_err(|why| Failure::RetryLater(cause(why)))?;
+        let time_max = params.forwarding.timeout.0.unwrap_or(DEFAULT_TIMEOUT).min(TIMEOUT_MAX);
+        let promoted = timeout(time_max, standby.promote(params.force.0, params.dry_run)).await.map_err(|_| {
+            Failure::RetryLater(cause("the promotion hasn't ended in time, and may still go on; ask again"))
+        })?;
+        let promoted = promoted.map_err(|why| Failure::RetryLater(cause(why)))?;
         return Ok(response::ok(
             response::JSON,
             format!("{}\n", serde_json::json!({"standby": promoted, "set_aside": []})),
