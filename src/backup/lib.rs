@@ -25,7 +25,7 @@ pub mod standby;
 // The groups only order the files. Other crates name a module without its group.
 pub use access::store_errors;
 pub use full::backups;
-pub use operator::{named_points, settings_test};
+pub use operator::{named_points, overview, settings_test};
 pub use past::{time_travel, writes};
 pub use recovery::auto_restore;
 

@@ -8,7 +8,7 @@ use hyper::Method;
 use super::api::Content::{self, Backup, Database, Json, JsonLines, Metrics, Nothing, Text};
 use super::api::{Endpoint as E, Permission as P, Route, When};
 use super::endpoints::backups::{auto_backup, backup, boot, load};
-use super::endpoints::backups::{recovery_points, table};
+use super::endpoints::backups::{overview, recovery_points, table};
 use super::endpoints::cluster::{attest, leader};
 use super::endpoints::cluster::{nodes, remove, snapshot};
 use super::endpoints::data::execute;
@@ -89,6 +89,8 @@ fn table() -> Vec<Route> {
             .about("Downloads the database", Nothing, Backup),
         Route::new(POST, "/auto-backup", E::Snapshot, &[P::Backup], auto_backup::handle).strict()
             .about("Uploads what the store of the automatic backups lacks, and waits until it has it", Nothing, OBJECT),
+        Route::new(GET, "/backups", E::Status, &[Status], overview::handle).strict()
+            .about("Shows how safe the data is, what can be restored, and when many rows were changed", Nothing, OBJECT),
         Route::new(GET_POST_DELETE, "/recovery-points", E::Snapshot, &[P::Backup], recovery_points::handle).strict()
             .about("GET lists the named recovery points; POST names the present state; DELETE removes a name, and needs restore", Nothing, OBJECT),
         Route::new(POST, "/db/load", E::Load, &[P::Load], load::handle).prefix().count(|n| &n.http.loads)

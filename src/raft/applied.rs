@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use prost::Message;
 
+use super::activity::Activity;
 use super::attestation::Digest;
 use super::convert;
 use super::runs::{self, Runs};
@@ -78,6 +79,7 @@ pub struct Applied {
     /// The last run of each periodic duty.
     pub duties: Arc<[DutyRecord]>,
     pub times: Times,
+    pub activity: Activity,
     /// The loads that the archive has yet to store as base backups, the oldest first.
     pub unarchived_loads: Arc<[proto::UnarchivedLoad]>,
     /// Set on a standby, whose other fields are those of the cluster that it follows.
@@ -209,6 +211,7 @@ impl From<&Applied> for proto::Applied {
             restored_ms: applied.times.restored_ms,
             unarchived_loads: applied.unarchived_loads.to_vec(),
             following: applied.following.clone(),
+            activity: (applied.activity != Activity::default()).then(|| (&applied.activity).into()),
         }
     }
 }
@@ -255,6 +258,7 @@ impl TryFrom<proto::Applied> for Applied {
             },
             unarchived_loads: message.unarchived_loads.into(),
             following: message.following,
+            activity: message.activity.unwrap_or_default().into(),
         })
     }
 }
@@ -298,6 +302,7 @@ mod tests {
             backup_location: "location".into(),
             duties: [DutyRecord { ran_ms: 16, ..DutyRecord::default() }].into(),
             times: Times { scheduled_ms: 17, unsaved_ms: 18, restored_ms: 19 },
+            activity: proto::Activity { loads_ms: vec![22], ..Default::default() }.into(),
             unarchived_loads: [proto::UnarchivedLoad { index: 20, ..Default::default() }].into(),
             following: Some(proto::Following { shown_index: 21, ..Default::default() }),
         };

@@ -7,6 +7,7 @@ pub mod types;
 
 pub mod log;
 
+pub mod activity;
 pub mod applied;
 mod apply_time;
 pub mod archive;

@@ -654,6 +654,7 @@ impl Machine {
         observed.backup_location.clone_from(&self.applied.backup_location);
         observed.duties = self.applied.duties.clone();
         observed.times = self.applied.times;
+        observed.activity = self.applied.activity.clone();
         self.applied.origin().clone_into(&mut observed.origin);
         let Applied { captures, changes, delivered, .. } = self.applied;
         observed.captures = captures;

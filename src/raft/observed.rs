@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use super::activity::Activity;
 use super::applied::Times;
 use super::types::LogId;
 use rqlite_base::world::UnixTime;
@@ -66,6 +67,7 @@ pub struct Observed {
     pub origin: String,
     pub duties: Arc<[DutyRecord]>,
     pub times: Times,
+    pub activity: Activity,
 }
 
 /// Whether this node's database follows the log, and if not, why.

@@ -152,7 +152,7 @@ impl Outcomes {
 }
 
 impl Outcome {
-    fn of(response: &Response) -> Self {
+    pub(crate) fn of(response: &Response) -> Self {
         let is_error =
             |result: &StatementResult| matches!(result, StatementResult::Error(_) | StatementResult::ReadError(_));
         match response {

@@ -51,6 +51,7 @@ use rqlite_raft::snapshot::receiver::Receiver;
 use timing::Timing;
 
 pub use error::{Cause, Error};
+pub use rqlite_raft::activity;
 pub use rqlite_raft::types::Node;
 
 /// Settings of the store.

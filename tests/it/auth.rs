@@ -42,6 +42,7 @@ const ROWS: &[Row] = &[
     ("/db/backup", "GET", "/db/backup", "", &["backup"]),
     ("/db/backup/past", "GET", "/db/backup?at=x", "", &["backup", "history"]),
     ("/auto-backup", "POST", "/auto-backup", "", &["backup"]),
+    ("/backups", "GET", "/backups", "", &["status"]),
     ("/recovery-points", "GET", "/recovery-points", "", &["backup"]),
     ("/db/load", "POST", "/db/load", "", &["load"]),
     ("/snapshot", "POST", "/snapshot", "", &["snapshot"]),

@@ -105,6 +105,7 @@ mod old_data;
 mod opened_files;
 mod other_sqlite;
 mod overload;
+mod overview;
 mod packaging;
 mod paged_bases;
 mod parameters;

@@ -120,8 +120,10 @@ fn inputs(path: &str) -> Option<Vec<Input>> {
             vec![list_of_numbers]
         }
         "/wal_log.ReplicationLog/Hello" => vec![list_of_numbers],
-        "/" | "/console" | "/console/" | "/debug/pprof" | "/debug/vars" | "/info" | "/licenses" | "/metrics"
-        | "/metrics/hour" | "/nodes" | "/openapi.json" | "/readyz" | "/status" | "/v3" | "/version" => vec![Get("")],
+        "/" | "/backups" | "/console" | "/console/" | "/debug/pprof" | "/debug/vars" | "/info" | "/licenses"
+        | "/metrics" | "/metrics/hour" | "/nodes" | "/openapi.json" | "/readyz" | "/status" | "/v3" | "/version" => {
+            vec![Get("")]
+        }
         _ => return None,
     })
 }

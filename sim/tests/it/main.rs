@@ -47,6 +47,7 @@ mod lost_nodes;
 mod minimum_progress;
 mod named_points;
 mod node_state;
+mod overview;
 mod panics;
 mod planned_restart;
 mod raft_log;

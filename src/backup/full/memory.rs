@@ -1,9 +1,10 @@
 //! The state of a node's full backups: their settings, what earlier rounds have found out, and what /status shows.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
+use serde::Serialize;
 use tokio::time::Instant;
 
 use super::catalogue::Catalogue;
@@ -86,6 +87,15 @@ pub(crate) struct BackupStatus {
     pub name: String,
     /// What was wrong with the last backup that was read back, if it was damaged.
     pub damaged: Option<String>,
+    /// The running upload holds the strong reference, so this expires when it ends.
+    pub upload: Weak<Mutex<UploadProgress>>,
+}
+
+/// How much of the database a full backup has sent. Both numbers are 0 while the database is being checked.
+#[derive(Clone, Copy, Default, Serialize)]
+pub(crate) struct UploadProgress {
+    pub bytes: u64,
+    pub total_bytes: u64,
 }
 
 impl AutoBackups {

@@ -6,12 +6,15 @@
 //!           └► same state: nothing to do
 //! ```
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use futures::{Stream, stream};
+use parking_lot::Mutex;
 use tokio::time::sleep_until;
 
 use super::catalogue::stamp;
-use super::memory::{AutoBackups, BackupMemory};
+use super::memory::{AutoBackups, BackupMemory, UploadProgress};
 use crate::access::embedded;
 use crate::access::identity;
 use crate::access::pending_object::{Capabilities, publish, sweep};
@@ -98,6 +101,8 @@ impl<'a> Upload<'a> {
         }
         let checks_all =
             !settings.vacuum && self.backups.capabilities().may_read && self.backups.verifies_next(self.memory);
+        let progress = Arc::new(Mutex::new(UploadProgress::default()));
+        self.backups.backup_status().upload = Arc::downgrade(&progress);
         let Some(SealedBackup { state, seal, checked, backup }) =
             store.backups().sealed_backup(options, checks_all).await?
         else {
@@ -122,7 +127,8 @@ impl<'a> Upload<'a> {
         // Only the leader uploads, so unfinished uploads of other nodes are abandoned.
         sweep(self.bucket, &self.prefix, self.now).await;
         let capabilities = self.backups.capabilities();
-        let content = content(backup, labels.clone());
+        progress.lock().total_bytes = seal.size;
+        let content = content(backup, labels.clone(), progress.clone());
         let replaced = replaced.map(|(_, found)| found);
         let bytes = publish(self.bucket, &name, labels.clone(), replaced, capabilities, seal.size, content).await?;
         // A recovery also finds a backup that isn't confirmed, and the recorder reports its failure.
@@ -274,12 +280,17 @@ impl<'a> Upload<'a> {
 
 /// Returns the bytes of a backup with these `labels`. Fails at the end if this node lost leadership meanwhile: another
 /// leader may have acknowledged writes that the backup lacks.
-fn content(backup: Backup, labels: Labels) -> impl Stream<Item = Result<Bytes, RoundError>> + Send {
-    stream::try_unfold((backup, Some(labels)), |(mut backup, labels)| async move {
+fn content(
+    backup: Backup,
+    labels: Labels,
+    progress: Arc<Mutex<UploadProgress>>,
+) -> impl Stream<Item = Result<Bytes, RoundError>> + Send {
+    stream::try_unfold((backup, Some(labels), progress), |(mut backup, labels, progress)| async move {
         match backup.next().await? {
             Some(piece) => {
                 let piece = if let Some(labels) = labels { embedded::embed(&labels, piece) } else { piece };
-                Ok(Some((Bytes::from(piece), (backup, None))))
+                progress.lock().bytes = backup.read_bytes;
+                Ok(Some((Bytes::from(piece), (backup, None, progress))))
             }
             None if backup.is_current(QUORUM_TIMEOUT).await => Ok(None),
             None => Err(RoundError::LeadershipLost),

@@ -108,6 +108,9 @@ impl AutoBackups {
         if !name.is_empty() {
             status["name"] = json!(name);
         }
+        if let Some(progress) = self.backup_status().upload.upgrade() {
+            status["upload"] = json!(*progress.lock());
+        }
         if let Some(archiver) = self.archiver() {
             status["history"] = archiver.status();
         }

@@ -6,14 +6,17 @@
 use crate::access::document;
 use crate::access::unpack::Error;
 use crate::archive::restoring::recovery_point::RecoveryPoint;
-use crate::archive::view::ranges::{Range, ranges};
+use crate::archive::view::ranges::{Range, beginning, ranges};
+use crate::archive::writing::archiver::Archiver;
 use crate::lineage::record::Record;
+use crate::manifest;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{Bucket, Http, Location};
 use rqlite_store::Store;
 use rqlite_store::origin::Origin;
 use rqlite_store::points::{Mark, TimelineEntry};
 use rqlite_store::timeline::TimelineState;
+use rqlite_store::writes::AppliedEnd;
 
 pub(crate) struct Ancestry {
     /// The newest first.
@@ -49,6 +52,30 @@ impl Ancestry {
     ) -> Result<(Box<dyn Bucket>, Self), Error> {
         let end = store.log().applied_end();
         let (bucket, all, _) = ranges(http, location).await?;
+        Ok((bucket, Self::among(all, end, http, location, store).await?))
+    }
+
+    /// Like [`Self::read`], but knows only where the timelines begin. That needs no log segment.
+    pub(crate) async fn outline(bucket: &dyn Bucket, archiver: &Archiver) -> Result<Self, Error> {
+        let Archiver { world, http, location, store, .. } = archiver;
+        let end = store.log().applied_end();
+        let mut all = Vec::new();
+        for described in manifest::all_timelines(bucket, location.name()).await? {
+            match beginning(bucket, described.timeline, world.clock.now()).await {
+                Err(error) if error.affects_one_object() => {}
+                range => all.extend(range?),
+            }
+        }
+        Self::among(all, end, http, location, store).await
+    }
+
+    async fn among(
+        all: Vec<Range>,
+        end: AppliedEnd,
+        http: &Http,
+        location: &Location,
+        store: &Store,
+    ) -> Result<Self, Error> {
         let previous = match TimelineState::decode(&end.timeline) {
             TimelineState::Begun(timeline) => TimelineEntry { timeline, index: u64::MAX },
             TimelineState::Beginning { after } => after,
@@ -78,7 +105,7 @@ impl Ancestry {
             };
             ancestors.push(ancestor);
         }
-        Ok((bucket, Self { ancestors, all }))
+        Ok(Self { ancestors, all })
     }
 }
 

@@ -4,5 +4,6 @@ pub(crate) mod auto_backup;
 pub(crate) mod backup;
 pub(crate) mod boot;
 pub(crate) mod load;
+pub(crate) mod overview;
 pub(crate) mod recovery_points;
 pub(crate) mod table;

@@ -16,8 +16,10 @@ use prost::Message;
 use tokio::time::Instant;
 
 use super::{Machine, Response};
+use crate::activity::Activity;
 use crate::applied::Times;
 use crate::attestation::{Digest, IndexedDigest, after_entry};
+use crate::outcomes::Outcome;
 use crate::runs::{self, Runs};
 use crate::types::{Entry, LogId, StoredMembership};
 use rqlite_base::world::{Origin, UnixTime};
@@ -75,6 +77,7 @@ struct Committed {
     digest: Option<Digest>,
     runs: Runs,
     times: Times,
+    activity: Activity,
 }
 
 impl Machine {
@@ -172,6 +175,7 @@ impl Machine {
                     digest: self.applied.digest,
                     runs: self.applied.runs.clone(),
                     times: self.applied.times,
+                    activity: self.applied.activity.clone(),
                 };
             }
             let has_company = self.database.writer().is_sharing() || n + 1 < entries.len();
@@ -193,7 +197,7 @@ impl Machine {
 
     /// Restores the state of the last commit, after the database has rolled back the shared transaction.
     fn roll_back(&mut self, batch: &mut Batch) {
-        let Committed { responses, last_command, last_applied, last_change, time_ms, digest, runs, times } =
+        let Committed { responses, last_command, last_applied, last_change, time_ms, digest, runs, times, activity } =
             batch.committed.clone();
         let first = last_applied.map_or(0, |id| id.index + 1);
         let cause = first + (batch.responses.len() - responses) as u64;
@@ -211,6 +215,7 @@ impl Machine {
         self.applied.digest = digest;
         self.applied.runs = runs;
         self.applied.times = times;
+        self.applied.activity = activity;
         self.count_changes();
     }
 
@@ -271,6 +276,9 @@ impl Machine {
             self.applied.last_applied = Some(log_id);
             let has_changed = self.applied.last_change == Some(log_id);
             self.applied.note_entry(log_id, if has_changed { write } else { None });
+            if has_changed && write.is_some() {
+                self.applied.activity.note_write(log_id.index, self.applied.time_ms, Outcome::of(&response));
+            }
             let loaded = &self.applied.loaded_sha256;
             let digest = self.applied.digest;
             self.applied.digest = digest.map(|digest| after_entry(&digest, log_id.index, &response, loaded));

@@ -466,6 +466,9 @@ impl Machine {
         let digest = self.applied.digest.map(after);
         let mut before = self.applied.clone();
         before.note_entry(log_id, write);
+        if write.is_some() {
+            before.activity.note_load(before.time_ms);
+        }
         if before.last_change.is_none() && before.format_version >= runs::FORMAT_VERSION {
             before.began_with.clone_from(&loaded_sha256);
             if write.is_none() {

@@ -413,6 +413,11 @@ impl Archive {
         self.observed.lock().times
     }
 
+    /// Returns the index of the last entry that the archive is known to have.
+    pub fn archived_index(&self) -> u64 {
+        self.observed.lock().archived
+    }
+
     /// See [`Descent::backup_location`].
     pub fn backup_location(&self) -> String {
         self.observed.lock().backup_location.clone()

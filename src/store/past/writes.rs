@@ -10,6 +10,7 @@ use rqlite_base::world::UnixTime;
 use rqlite_db::command::writes;
 use rqlite_db::past::RecentPast;
 use rqlite_raft::Raft;
+use rqlite_raft::activity::Activity;
 use rqlite_raft::archive::Archived;
 use rqlite_raft::observed::Observed;
 use rqlite_raft::outcomes::Outcomes;
@@ -50,6 +51,11 @@ impl AppliedLog {
             next,
             time: observed.proposed_at,
         }
+    }
+
+    /// Returns how many rows the cluster's writes have changed when.
+    pub fn activity(&self) -> Activity {
+        self.observed.lock().activity.clone()
     }
 
     /// Returns the last entries before the index `end`, up to [`READ_BYTES_MAX`] bytes, in the archive's format and in

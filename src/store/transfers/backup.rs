@@ -103,6 +103,8 @@ pub struct Backup {
     pub index: u64,
     /// Total number of bytes that [`Backup::next`] returns, if known. See [`Backup::measure`].
     pub size: Option<u64>,
+    /// Number of bytes that were read so far, before compression.
+    pub read_bytes: u64,
     lane: Lane<Producer>,
     gzip: Option<Gzip>,
     world: World,
@@ -360,6 +362,7 @@ impl Backup {
         Self {
             index: 0,
             size: producer.size().filter(|_| !compress),
+            read_bytes: 0,
             lane: Lane::background(&*world.lanes, "backup", producer),
             gzip: compress.then(|| gzip(&backups.world)),
             world: backups.world.clone(),
@@ -402,7 +405,11 @@ impl Backup {
             return Ok(None);
         }
         self.running.check_not_stopping()?;
-        let next_piece = || self.lane.call(Producer::next_piece);
+        let mut next_piece = async || {
+            let piece = self.lane.call(Producer::next_piece).await?;
+            self.read_bytes += piece.bytes.len() as u64;
+            io::Result::Ok(piece)
+        };
         let Piece { bytes, is_last } = match &mut self.gzip {
             None => next_piece().await?,
             Some(gzip) => {

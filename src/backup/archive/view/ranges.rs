@@ -81,12 +81,7 @@ pub(crate) async fn ranges_of(
 /// beginning, and unreadable segments at the end, are left out. Fails if no base backup is readable.
 pub(crate) async fn range(bucket: &dyn Bucket, mut timeline: Timeline) -> Result<Option<Range>, Error> {
     let has_log = !timeline.bases.is_empty();
-    if !has_log {
-        // An old timeline may have only kept base backups left. The last of them then serves as its end.
-        let Some(last) = timeline.kept.pop() else { return Ok(None) };
-        timeline.bases.push(last);
-    }
-    let base = timeline.beginning(bucket).await?;
+    let Some(base) = first_base(bucket, &mut timeline).await? else { return Ok(None) };
     let mut last = base.last_entry();
     let mut damage = None;
     let segments = if has_log { timeline.newest_segments(bucket).await? } else { Vec::new() };
@@ -109,6 +104,27 @@ pub(crate) async fn range(bucket: &dyn Bucket, mut timeline: Timeline) -> Result
     let first = DatedEntry { index: base.index, time: first_time(&base, last.time) };
     let proved = timeline.proved(bucket).await;
     Ok(Some(Range { timeline, first, last, base, proved, damage }))
+}
+
+/// Like [`range`], but reads no segment, so the result ends where it begins.
+pub(crate) async fn beginning(
+    bucket: &dyn Bucket,
+    mut timeline: Timeline,
+    now: UnixTime,
+) -> Result<Option<Range>, Error> {
+    let Some(base) = first_base(bucket, &mut timeline).await? else { return Ok(None) };
+    let first = DatedEntry { index: base.index, time: first_time(&base, now) };
+    Ok(Some(Range { timeline, first, last: first, base, proved: None, damage: None }))
+}
+
+/// Describes the oldest base backup that can be read. An old timeline may have only kept base backups left. The last of
+/// them then serves as its beginning and its end.
+async fn first_base(bucket: &dyn Bucket, timeline: &mut Timeline) -> Result<Option<BaseBackup>, Error> {
+    if timeline.bases.is_empty() {
+        let Some(last) = timeline.kept.pop() else { return Ok(None) };
+        timeline.bases.push(last);
+    }
+    timeline.beginning(bucket).await.map(Some)
 }
 
 /// Returns the first time that can be restored from `base`, in a timeline that reaches to `end`. If the previous

@@ -70,7 +70,7 @@ async fn give_name(call: Call, name: String, deadline: Instant) -> Result<NamedP
     named.inspect_err(|why| tracing::info!("the recovery point {name:?} was not created: {why}"))
 }
 
-fn describe(point: &NamedPoint) -> Value {
+pub(super) fn describe(point: &NamedPoint) -> Value {
     let at = format!("{}/{}", point.timeline, point.index);
     json!({"name": point.name, "at": at, "time": rfc3339(Some(point.time()))})
 }

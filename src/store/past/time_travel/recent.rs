@@ -37,7 +37,7 @@ impl TimeTravel {
 
     /// Returns the time back to which the recent past reaches, if the node keeps one. The time is 0 if it reaches back
     /// before the cluster's first write.
-    pub(crate) fn recent_past_time(&self) -> Option<UnixTime> {
+    pub fn recent_past_time(&self) -> Option<UnixTime> {
         self.recent_past_begins().filter(|_| self.has_recent_past()).map(|begins| begins.time)
     }
 

@@ -1,0 +1,128 @@
+//! `GET /backups`: what it calls restorable can be restored, and every node says the same.
+
+use std::time::Duration;
+
+use bucket::Outcome;
+use serde_json::{Value, json};
+use tokio::time::sleep;
+
+use crate::script::{self, BACKUP, NAME, Node, Scene};
+
+const SEEDS: &str = "0..1";
+const MINUTE: Duration = Duration::from_secs(60);
+
+fn settings(scene: &Scene) -> Value {
+    scene.settings(true, NAME, &json!({"interval": "1h", "history": {"every": "1s", "base_every": "10s"}}))
+}
+
+/// Returns the first answer that is `wanted`.
+async fn overview(node: &mut Node, wanted: impl Fn(&Value) -> bool) -> Value {
+    node.wait_for("the overview", async |client| client.get("/backups", MINUTE).await.ok()?.json().filter(&wanted))
+        .await
+}
+
+fn is_saved(overview: &Value) -> bool {
+    overview["store"]["unsaved_seconds"] == 0.0 && overview["store"]["ranges"][0].is_object()
+}
+
+async fn write_until_base(scene: &Scene, node: &mut Node, count: usize) {
+    while scene.bases().len() < count {
+        node.write().await;
+        sleep(Duration::from_secs(2)).await;
+    }
+}
+
+#[test]
+fn every_node_has_the_mass_deletion_also_after_a_restart() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let mut nodes = scene.start_three(&settings(&scene), BACKUP).await;
+        let fill = "CREATE TABLE IF NOT EXISTS big(a PRIMARY KEY); WITH n(i) AS (SELECT 1 UNION SELECT i + 1 FROM n \
+                    WHERE i < 500) INSERT OR IGNORE INTO big SELECT i FROM n";
+        for sql in [fill, "DELETE FROM big WHERE a > 100", "DELETE FROM big WHERE a = 1"] {
+            nodes[0].post("/db/execute", json!([sql]), MINUTE).await;
+            sleep(MINUTE).await;
+        }
+        let before = overview(&mut nodes[0], is_saved).await;
+        let periods = before["changes"]["periods"].as_array().unwrap();
+        let counts = Vec::from_iter(periods.iter().map(|period| json!([period["changed"], period["deleted"]])));
+        assert_eq!(json!(counts), json!([[500, 0], [400, 400], [1, 1]]));
+        assert_eq!(periods[1]["largest_deletion"]["rows"], 400);
+        assert_eq!(before["store"]["full_backups"][0]["name"], NAME);
+
+        nodes[0].stop().await;
+        nodes[1].kill().await;
+        nodes[2].kill().await;
+        for node in &nodes {
+            node.start().await;
+        }
+        for node in &mut nodes {
+            let after = overview(node, |after| is_saved(after) && after["changes"] == before["changes"]).await;
+            assert_eq!(after["store"]["ranges"][0]["from"], before["store"]["ranges"][0]["from"]);
+        }
+
+        // The leader's checks read segments, so only a follower goes on running.
+        let at = nodes.iter().position(|node| !node.leads()).unwrap();
+        nodes.iter().enumerate().filter(|(other, _)| *other != at).for_each(|(_, node)| node.pause());
+        sleep(MINUTE).await;
+        scene.decide(|operation, key| {
+            assert!(operation != "GetObject" || !key.contains("/log/"), "{key} was read");
+            None
+        });
+        overview(&mut nodes[at], is_saved).await;
+    });
+}
+
+#[test]
+fn a_gap_is_left_out_and_an_outage_is_named() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let mut node = scene.start("first", settings(&scene), BACKUP, 0).await;
+        write_until_base(&scene, &mut node, 4).await;
+        node.wait_for_archive().await;
+        let bases = scene.bases();
+        let is_in_span = |key: &str| {
+            let first = key.split_once("/log/").and_then(|(_, name)| name[..20].parse::<u64>().ok());
+            first.is_some_and(|first| first > bases[1] && first <= bases[2])
+        };
+        let (bucket, lost) = scene.objects.names().into_iter().find(|(_, key)| is_in_span(key)).unwrap();
+        scene.objects.remove(&bucket, &lost);
+        node.write().await;
+
+        let found = overview(&mut node, |found| is_saved(found) && found["store"]["gaps"][0].is_object()).await;
+        let (ranges, gap) = (&found["store"]["ranges"], &found["store"]["gaps"][0]);
+        assert_eq!([&ranges[0]["to"]["time"], &ranges[1]["from"]["time"]], [&gap["from"], &gap["to"]]);
+        assert!(ranges[0]["to"]["at"].as_str().unwrap().ends_with(&format!("/{}", bases[1])), "{ranges}");
+        for end in [&ranges[0]["from"], &ranges[0]["to"], &ranges[1]["from"]] {
+            assert!(node.rows.starts_with(&scene.restored(NAME, &json!({"at": end["at"]})).await));
+        }
+        assert_eq!(scene.restored(NAME, &json!({"at": ranges[1]["to"]["at"]})).await, node.rows);
+
+        scene.decide(|_, _| Some(Outcome::Refused(503)));
+        node.write().await;
+        sleep(MINUTE).await;
+        let store = &overview(&mut node, Value::is_object).await["store"];
+        assert!(store["error"] != "" && store["ranges"] == json!([]), "{store}");
+        assert!(store["unsaved_seconds"].as_f64() >= Some(60.0), "{store}");
+    });
+}
+
+#[test]
+fn the_past_of_a_recovered_cluster_ends_at_its_recovery_point() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let mut first = scene.start("first", settings(&scene), BACKUP, 0).await;
+        write_until_base(&scene, &mut first, 2).await;
+        first.write().await;
+        let (at, rows) = (first.wait_for_archive().await, first.rows.clone());
+        write_until_base(&scene, &mut first, 4).await;
+        first.stop().await;
+
+        let mut settings = settings(&scene);
+        settings["at"] = json!(at);
+        let flags = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
+        let mut second = scene.start("second", settings, flags, 0).await;
+        second.wait_for_rows(&rows).await;
+        let found = overview(&mut second, |found| found["store"]["ranges"][1].is_object()).await;
+        assert_eq!(found["events"][0]["kind"], "recovery");
+        let end = &found["store"]["ranges"][0]["to"]["at"];
+        assert_eq!(scene.restored(NAME, &json!({"at": end})).await, rows);
+    });
+}

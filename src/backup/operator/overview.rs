@@ -1,0 +1,223 @@
+//! What `GET /backups` says about the object store: what can be restored from it, and when that was last checked.
+//!
+//! Any node can answer, because the facts are in the store and in the replicated state. The answer costs a few requests
+//! for each timeline, however long that is. So no log segment is read to its end, and the gaps are those that the
+//! leader's [search](crate::archive::checks::gaps) has recorded.
+
+use std::collections::BTreeSet;
+use std::future::ready;
+
+use futures::TryStreamExt;
+use futures::future::try_join3;
+
+use crate::access::identity;
+use crate::access::unpack::Error;
+use crate::archive::names::{NamedPoint, Names};
+use crate::archive::timelines::{self, SegmentReader, Timeline};
+use crate::archive::view::ranges::Range;
+use crate::archive::writing::archiver::Archiver;
+use crate::full::memory::AutoBackups;
+use crate::past::ancestry::{Ancestor, Ancestry};
+use rqlite_base::world::UnixTime;
+use rqlite_objects::{Bucket, has_time, split};
+use rqlite_store::points::DatedEntry;
+use rqlite_store::schedule::{Duty, FINDINGS_MAX};
+
+/// Number of full backups that are described. Each takes a request.
+const FULL_BACKUPS_MAX: usize = 50;
+
+/// The duties that read the object store to find out whether it is intact.
+const CHECKS: [Duty; 3] = [Duty::Verification, Duty::Scrub, Duty::GapSearch];
+
+/// What the object store has of this cluster's past. Unless stated otherwise, the oldest comes first.
+#[derive(Default)]
+pub struct Overview {
+    /// The periods in which every state can be restored.
+    pub ranges: Vec<Extent>,
+    /// The periods in which the search for gaps has found a lost or damaged object.
+    pub gaps: Vec<Extent>,
+    /// The base backups that are kept without their log, each with the name of its timeline.
+    pub kept: Vec<(String, DatedEntry)>,
+    pub points: Vec<NamedPoint>,
+    /// When the clusters that this one descends from were recovered.
+    pub recoveries: Vec<UnixTime>,
+    /// The newest full backups, the newest first, and the number of all.
+    pub full_backups: Vec<StoredBackup>,
+    pub full_backup_count: usize,
+}
+
+/// A part of a timeline.
+#[derive(Clone, Debug, PartialEq)]
+pub struct Extent {
+    pub timeline: String,
+    pub from: DatedEntry,
+    pub to: DatedEntry,
+}
+
+pub struct StoredBackup {
+    pub name: String,
+    pub time: Option<UnixTime>,
+    pub bytes: u64,
+}
+
+impl AutoBackups {
+    pub fn destination(&self) -> String {
+        self.location.to_string()
+    }
+
+    /// Returns when a check of the object store has last succeeded, and why one has failed at its last run.
+    pub fn last_check(&self) -> (Option<UnixTime>, String) {
+        let records = CHECKS.map(|duty| self.store.schedule().last(duty));
+        let succeeded_ms = records.iter().map(|record| record.succeeded_ms).max().filter(|ms| *ms > 0);
+        let error = records.into_iter().map(|record| record.error).find(|error| !error.is_empty());
+        (succeeded_ms.map(UnixTime::from_millis), error.unwrap_or_default())
+    }
+
+    pub async fn overview(&self) -> Result<Overview, Error> {
+        let bucket = self.bucket()?;
+        let full_backups = self.full_backups(&*bucket);
+        let names = async { Names::open(&self.http, &self.location)?.list().await };
+        let ((full_backups, full_backup_count), archive, points) = match self.archiver() {
+            Some(archiver) => try_join3(full_backups, self.archive_overview(&*bucket, archiver), names).await?,
+            None => (full_backups.await?, Overview::default(), Vec::new()),
+        };
+        Ok(Overview { full_backups, full_backup_count, points, ..archive })
+    }
+
+    /// Returns the number and the bytes of all objects in the log archive. That takes a request for each thousand.
+    pub async fn archive_size(&self) -> Result<(u64, u64), Error> {
+        let listing = self.bucket()?.list_under(&timelines::root(&self.location), "");
+        Ok(listing.try_fold((0, 0), |(count, bytes), object| ready(Ok((count + 1, bytes + object.size)))).await?)
+    }
+
+    async fn archive_overview(&self, bucket: &dyn Bucket, archiver: &Archiver) -> Result<Overview, Error> {
+        let ancestry = Ancestry::outline(bucket, archiver).await?;
+        let mut overview = Overview::default();
+        for ancestor in ancestry.ancestors.iter().rev() {
+            let Range { timeline, first, base, .. } = &ancestor.range;
+            let kept = timeline.kept_points().filter(|(_, kept)| ancestor.shares(kept.index));
+            overview.kept.extend(kept.map(|(_, kept)| (timeline.name.clone(), kept)));
+            let restored_ms = base.times().restored_ms;
+            overview.recoveries.extend((restored_ms > 0).then(|| UnixTime::from_millis(restored_ms)));
+            let whole = |to| Extent { timeline: timeline.name.clone(), from: *first, to };
+            if timeline.name == self.store.log().applied_end().timeline {
+                let saved_until = self.world.clock.now().saturating_sub(self.age_of_unsaved_writes());
+                let end = DatedEntry { index: self.store.archive().archived_index(), time: saved_until };
+                overview.add(whole(end), &bases(bucket, timeline).await?, &self.recorded_gaps(timeline));
+            } else {
+                overview.ranges.push(whole(end_of(bucket, ancestor).await?));
+            }
+        }
+        Ok(overview)
+    }
+
+    /// Returns the indexes of the base backups after which the log may have a gap.
+    fn recorded_gaps(&self, timeline: &Timeline) -> BTreeSet<u64> {
+        let findings = self.store.schedule().last(Duty::GapSearch).findings;
+        let mut broken = BTreeSet::from_iter(findings.iter().filter_map(|index| index.parse::<u64>().ok()));
+        // The record has room for the newest findings only, so nothing is known of the spans before these.
+        if let Some(oldest) = broken.first().copied().filter(|_| findings.len() == FINDINGS_MAX) {
+            broken.extend(timeline.bases.iter().map(|base| base.index).filter(|index| *index < oldest));
+        }
+        broken
+    }
+
+    /// Returns the newest full backups, and the number of all.
+    async fn full_backups(&self, bucket: &dyn Bucket) -> Result<(Vec<StoredBackup>, usize), Error> {
+        // A cluster makes its backups under the second name while another one owns the first.
+        let name = self.location.name();
+        let prefixes = [name.to_string(), format!("{name}.{}", self.store.log().applied_end().cluster_id)];
+        let mut names = prefixes.to_vec();
+        if self.job.settings.timestamp {
+            names = bucket.names(split(name).0).await?;
+            names.retain(|found| prefixes.iter().any(|prefix| has_time(prefix, found)));
+        }
+        let newest = names.split_off(names.len().saturating_sub(FULL_BACKUPS_MAX));
+        let found = bucket.head_all(&newest).await?;
+        let described = newest.into_iter().zip(found).filter_map(|(name, found)| {
+            found.map(|found| StoredBackup { name, time: identity::time(&found.labels), bytes: found.size })
+        });
+        let mut backups = Vec::from_iter(described);
+        backups.sort_by_key(|backup| backup.time);
+        backups.reverse();
+        let count = names.len() + backups.len();
+        Ok((backups, count))
+    }
+}
+
+impl Overview {
+    /// Divides the `whole` of a timeline at its `bases` into ranges and gaps. A `broken` span counts as a gap from its
+    /// beginning, because only its segments would show how much of it is left.
+    fn add(&mut self, whole: Extent, bases: &[DatedEntry], broken: &BTreeSet<u64>) {
+        let later = bases.iter().copied().filter(|base| base.index > whole.from.index);
+        let borders = Vec::from_iter([whole.from].into_iter().chain(later));
+        let is_broken = |base: &DatedEntry| broken.contains(&base.index);
+        let mut parts = borders.chunk_by(|one, next| is_broken(one) == is_broken(next)).peekable();
+        while let Some(part) = parts.next() {
+            let (from, last) = (part[0], part[part.len() - 1]);
+            // This node may not have learned yet that the newest base backup is in the store.
+            let end = DatedEntry { index: whole.to.index.max(last.index), time: whole.to.time.max(last.time) };
+            let extent = Extent { from, to: parts.peek().map_or(end, |next| next[0]), ..whole.clone() };
+            if is_broken(&from) { self.gaps.push(extent) } else { self.ranges.push(extent) }
+        }
+    }
+}
+
+async fn bases(bucket: &dyn Bucket, timeline: &Timeline) -> Result<Vec<DatedEntry>, Error> {
+    let mut bases = Vec::new();
+    for base in &timeline.bases {
+        match timelines::times_of(bucket, &base.object.name).await {
+            Err(error) if error.affects_one_object() => {}
+            times => bases.push(DatedEntry { index: base.index, time: times?.time }),
+        }
+    }
+    Ok(bases)
+}
+
+/// Returns the last state of an ended timeline that its base backups and the first entry of a segment show to belong to
+/// this cluster's past. The true end may be up to one segment later.
+async fn end_of(bucket: &dyn Bucket, ancestor: &Ancestor) -> Result<DatedEntry, Error> {
+    let Range { timeline, first, .. } = &ancestor.range;
+    let shared = bases(bucket, timeline).await?.into_iter().rfind(|base| ancestor.shares(base.index));
+    let base = shared.filter(|base| base.index > first.index).unwrap_or(*first);
+    let last = if ancestor.is_recovered { ancestor.last } else { u64::MAX };
+    let Some(segment) = timelines::segment_at(&mut timeline.segments(bucket, last), last).await? else {
+        return Ok(base);
+    };
+    let first_command = async {
+        let mut entries = SegmentReader::open(bucket, &segment.name).await?.truncating();
+        while let Some(entry) = entries.next().await? {
+            if let Some(time) = entry.time() {
+                return Ok(Some(DatedEntry { index: entry.index, time }));
+            }
+        }
+        Ok::<_, Error>(None)
+    };
+    match first_command.await {
+        Err(error) if error.affects_one_object() => Ok(base),
+        entry => Ok(entry?.filter(|entry| entry.index > base.index && entry.index <= last).unwrap_or(base)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn broken_spans_divide_a_timeline() {
+        let entry = |index| DatedEntry { index, time: UnixTime::from_secs(index) };
+        for (broken, end, ranges, gaps) in [
+            (&[][..], 45, &[(10, 45)][..], &[][..]),
+            (&[], 35, &[(10, 40)], &[]),
+            (&[10], 45, &[(20, 45)], &[(10, 20)]),
+            (&[20, 30], 45, &[(10, 20), (40, 45)], &[(20, 40)]),
+            (&[5, 40], 45, &[(10, 40)], &[(40, 45)]),
+        ] {
+            let mut overview = Overview::default();
+            let whole = Extent { timeline: "t".into(), from: entry(10), to: entry(end) };
+            overview.add(whole, &[10, 20, 30, 40].map(entry), &broken.iter().copied().collect());
+            let indexes = |all: Vec<Extent>| Vec::from_iter(all.iter().map(|part| (part.from.index, part.to.index)));
+            assert_eq!((&indexes(overview.ranges)[..], &indexes(overview.gaps)[..]), (ranges, gaps), "{broken:?}");
+        }
+    }
+}
