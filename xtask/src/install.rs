@@ -9,10 +9,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::{Context, ensure};
+use anyhow::ensure;
 use harness::node::{self, Node};
 
-use crate::step::{ROOT, build_release, plain_cargo, run_to};
+use crate::step::{ROOT, build_release, cargo_for_tests, plain_cargo, run_to};
 
 /// Flags that packagers commonly set, and flags that would change SQL results if SQLite were compiled with them.
 const CFLAGS: &str = "-O2 -g -march=native -fstack-protector-strong -ffast-math -funsigned-char";
@@ -23,7 +23,7 @@ pub fn run(_arguments: &[String]) -> anyhow::Result<()> {
     let installed = install(&root, directory.path())?;
 
     eprintln!("── the README's example, with the installed programs");
-    try_readme(&root, &installed, &directory.path().join("readme"))?;
+    try_readme(&installed)?;
 
     let [ours, theirs] = [("checkout", build_release()?), ("installed", installed)].map(|(name, programs)| {
         let fingerprint = fingerprint(&programs.join("rqlited"), &directory.path().join(name));
@@ -49,22 +49,12 @@ fn install(root: &Path, directory: &Path) -> anyhow::Result<PathBuf> {
     Ok(directory.join("bin"))
 }
 
-/// Runs the README's commands in `directory`, as a reader would copy them. The `cargo` commands are skipped.
-fn try_readme(root: &Path, programs: &Path, directory: &Path) -> anyhow::Result<()> {
-    fs::create_dir_all(directory.join("target"))?;
-    std::os::unix::fs::symlink(programs, directory.join("target/release"))?;
-    std::os::unix::fs::symlink(root.join("fixtures"), directory.join("fixtures"))?;
-    let readme = fs::read_to_string(root.join("README.md"))?;
-    let blocks = readme.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
-    let commands = blocks.flat_map(str::lines).filter(|line| !line.starts_with("cargo "));
-    // The trap kills the background processes that a failed script would leave running.
-    let start = "set -euo pipefail\ntrap 'kill -9 $(jobs -p) 2> /dev/null || true' EXIT\n";
-    let script = commands.fold(start.to_string(), |script, line| script + line + "\n");
-    let ran = Command::new("timeout").args(["-k", "10", "300", "bash", "-c", &script]).current_dir(directory).output();
-    let ran = ran.context("bash didn't start")?;
-    let printed = [ran.stdout, ran.stderr].map(|text| String::from_utf8_lossy(&text).into_owned()).concat();
-    ensure!(ran.status.success(), "the README's example failed: {printed}");
-    Ok(())
+/// Runs the test of the README's commands with the programs in the folder `programs`.
+fn try_readme(programs: &Path) -> anyhow::Result<()> {
+    let mut cargo = cargo_for_tests("test");
+    cargo.args(["--test", "guides", "--", "--exact", "readme", "--include-ignored"]).current_dir(ROOT);
+    cargo.env("RQLITED", programs.join("rqlited")).env("RQLITE", programs.join("rqlite"));
+    run_to("run the README's example", &mut cargo)
 }
 
 /// Returns the fingerprint of a server's SQLite.
