@@ -5,13 +5,16 @@ import { help } from './help-plugin.ts';
 // `npm run dev` shows the console of the node at this address.
 const node = process.env.NODE_URL ?? 'http://localhost:4001';
 
+/** The typeface isn't a module of the bundle, because only the style sheet refers to it. */
+const FONT = `${import.meta.dirname}/node_modules/@fontsource-variable/inter`;
+
 /** Writes `licenses.txt`, with the licenses of all packages that the console contains. */
 function licenses(): Plugin {
   return {
     name: 'licenses',
     generateBundle(_, bundle) {
       const modules = Object.values(bundle).flatMap((file) => (file.type === 'chunk' ? file.moduleIds : []));
-      const folders = new Set(modules.map((id) => /^.*\/node_modules\/(@[^/]+\/)?[^/]+/.exec(id)?.[0]));
+      const folders = new Set([...modules, FONT].map((id) => /^.*\/node_modules\/(@[^/]+\/)?[^/]+/.exec(id)?.[0]));
       const texts = [...folders].filter((folder) => folder !== undefined).map((folder) => {
         const { name, version } = JSON.parse(readFileSync(`${folder}/package.json`, 'utf8'));
         const file = readdirSync(folder).find((file) => /^licen[cs]e/i.test(file));
@@ -36,5 +39,5 @@ export default defineConfig({
     },
     chunkSizeWarningLimit: 1000,
   },
-  server: { proxy: { '^/(db|status|nodes|leader|metrics|boot|console/(table|lacks))': node } },
+  server: { proxy: { '^/(db|status|nodes|leader|metrics|boot|backups|auto-backup|recovery-points|console/(table|lacks))': node } },
 });

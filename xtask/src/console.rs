@@ -3,8 +3,8 @@
 //! browser tests), and the tests that need no browser are run.
 //!
 //! `--check` doesn't change `dist`, and fails if a fresh build differs from it. `--test` does the same, and then visits
-//! each page with Chromium. `--pictures` also updates the screenshots in the guide. The pages are served by the server
-//! that the variable `RQLITED` names, or else by a release build.
+//! each page with Chromium and axe-core. `--pictures` also updates the screenshots in the guide. The pages are served
+//! by the server that the variable `RQLITED` names, or else by a release build.
 
 use std::ffi::OsString;
 use std::path::{self, PathBuf};
@@ -13,7 +13,7 @@ use std::{env, fs};
 
 use anyhow::{Context, bail, ensure};
 
-use crate::packages::{install, install_from_pypi, is_installed};
+use crate::packages::{install_from_pypi, install_missing};
 use crate::step::{ROOT, build_release};
 
 const CONSOLE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../src/console");
@@ -52,15 +52,17 @@ fn check() -> anyhow::Result<()> {
 
 /// Runs the browser tests. If `pictures` names a folder, they save screenshots of the pages there.
 fn test(pictures: Option<&str>) -> anyhow::Result<()> {
-    if !is_installed("chromium") {
-        install(&["chromium"]).context("the browser tests need chromium: install it, then run this again")?;
-    }
+    install_missing(&[("chromium", "chromium"), ("faketime", "faketime")])?;
     let server = server()?;
     let server = server.to_str().context("the path of the server isn't UTF-8")?;
     step(&["node", "test/other-site.ts", server])?;
     step(&["node", "test/undo.ts", server])?;
+    step(&["node", "test/states.ts", server])?;
     pictures.map(fs::create_dir_all).transpose()?;
-    step(&[&["node", "test/console.ts", server], pictures.as_slice()].concat())
+    for visit in ["test/console.ts", "test/timeline.ts"] {
+        step(&[&["node", visit, server], pictures.as_slice()].concat())?;
+    }
+    Ok(())
 }
 
 fn server() -> anyhow::Result<PathBuf> {

@@ -39,10 +39,13 @@ export interface Status {
   auto_backups?: {
     /** Older nodes omit this field. */
     age_of_unsaved_writes?: string;
-    history?: { last_error: string; proved_up_to: string; restorable_from: string; restorable_to: string };
+    history?: { last_error: string; proved_up_to: string };
     last_error: string;
     last_upload_age: string;
-    last_verified_age: string;
+    /** Whether a recovery would take this cluster. Only the leader knows. */
+    standing?: string;
+    /** How much of the database a running full backup has read. Only the leader knows. */
+    upload?: { bytes: number; total_bytes: number };
     upload_destination: string;
     upload_interval: string;
   };
@@ -60,14 +63,21 @@ export interface Status {
     leader: { node_id: string };
     node_id: string;
     raft: { applied_index: number; commit_index: number; last_log_index: number; state: string; term: number; voter: boolean };
-    /** Older nodes omit this field. */
-    recent_past?: { from: string };
     sqlite3: { db_size: number; version: string; wal_size: number };
   };
 }
 
-/** The endpoints that the user may not use, each with the missing permissions. */
-export type MissingPermissions = Record<string, string[]>;
+/** What a standby says about itself. */
+export interface Standby {
+  store: string;
+  /** The standby has every write from before this time. */
+  current_at: string;
+  lag_seconds: number | null;
+  delay: string;
+  production: 'writing' | 'idle' | 'stopped' | 'silent' | 'unknown';
+  download: string;
+  last_error: string;
+}
 
 /** Maximum size of a response. The browser needs many times as much memory to show it. */
 const RESPONSE_BYTES_MAX = 64 << 20;

@@ -7,6 +7,14 @@ import { useEffectEvent } from './hooks';
 /** Whether the page is `light` or `dark`. Charts are redrawn when the theme changes. */
 export const Theme = createContext('light');
 
+export const AXIS_FONT = '11px Inter, system-ui, sans-serif';
+
+/** Resolves a colour variable of the style sheet for a canvas, which knows neither variables nor `light-dark()`. */
+export function colourOf(element: HTMLElement, variable: string): string {
+  element.style.color = `var(${variable})`;
+  return getComputedStyle(element).color;
+}
+
 interface Props {
   title: string;
   /** Seconds since 1970. */
@@ -26,7 +34,6 @@ function timeLabels(times: number[]): string[] {
 /** Draws values over time. */
 export function Chart({ title, times, lines, format }: Props) {
   const box = useRef<HTMLDivElement>(null);
-  const legend = useRef<HTMLElement>(null);
   const theme = useContext(Theme);
   const last = (values: (number | null)[]) => values.findLast((value) => value !== null);
   const shown = Object.entries(lines).map(([name, values]) => {
@@ -34,13 +41,11 @@ export function Chart({ title, times, lines, format }: Props) {
     return `${name} ${value === undefined || value === null ? '–' : format(value)}`;
   });
   const draw = useEffectEvent(() => {
-    // A canvas can't use CSS colours, so they are read from the legend, which follows the theme.
-    const colour = (element: Element) => getComputedStyle(element).color;
     const container = box.current!;
-    const axis = { stroke: colour(container), grid: { stroke: '#8883', width: 1 }, ticks: { show: false } };
+    const axis = { stroke: colourOf(container, '--dim'), font: AXIS_FONT, grid: { stroke: colourOf(container, '--line'), width: 1 }, ticks: { show: false } };
     const series = Object.keys(lines).map((label, at) => ({
       label,
-      stroke: colour(legend.current!.children[at]!),
+      stroke: colourOf(container, at ? '--value' : '--accent'),
       width: 2,
       points: { show: times.length < 3 },
     }));
@@ -54,7 +59,7 @@ export function Chart({ title, times, lines, format }: Props) {
           x: { range: () => [times[0]!, Math.max(times.at(-1)!, times[0]! + 60)] },
           y: { range: (_, _min, max) => [0, max * 1.1 || 1] },
         },
-        axes: [{ ...axis, space: 70, size: 30, values: (_, values) => timeLabels(values) }, { ...axis, size: 70, values: (_, values) => values.map(format) }],
+        axes: [{ ...axis, space: 70, size: 30, values: (_, values) => timeLabels(values) }, { ...axis, size: 60, values: (_, values) => values.map(format) }],
         series: [{}, ...series],
       },
       [times, ...Object.values(lines)],
@@ -72,7 +77,7 @@ export function Chart({ title, times, lines, format }: Props) {
     <figure>
       <figcaption>
         {title}
-        <small ref={legend}>
+        <small>
           {shown.map((text, at) => (
             <span key={at}>{text}</span>
           ))}

@@ -1,6 +1,7 @@
 import type { ComponentChildren } from 'preact';
 import { forgetMeasurements } from './measure';
 import { Banner, PointPicker, type RecoveryPoint } from './recovery-point';
+import { PageHeader } from './ui';
 
 interface Props {
   title: string;
@@ -21,13 +22,12 @@ export function DatabasePage({ title, point, progress, mayTimeTravel, onPoint, o
   };
   return (
     <main class={point && 'time-travel'}>
-      <div class="bar heading">
-        <h1>{title}</h1>
+      <PageHeader title={title}>
         {mayTimeTravel && <PointPicker point={point} onPick={onPoint} />}
         <button type="button" onClick={refresh}>
           Refresh
         </button>
-      </div>
+      </PageHeader>
       {point && <Banner point={point} progress={progress} onEnd={() => onPoint()} />}
       {children}
     </main>

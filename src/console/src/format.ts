@@ -26,11 +26,48 @@ export function age(text: string): string {
   return text === 'never' ? text : `${duration(text)} ago`;
 }
 
+/** Returns the seconds in a duration of Go. */
+export function secondsOf(text: string): number {
+  const units: Record<string, number> = { h: 3600, m: 60, s: 1, ms: 1e-3 };
+  return [...text.matchAll(/([\d.]+)([a-zµ]+)/g)].reduce((sum, [, count, unit]) => sum + Number(count) * (units[unit!] ?? 0), 0);
+}
+
+/** Formats a length of time in words, such as `3 days`. It has at least two of its unit, so that rounding loses little. */
+export function lengthOfTime(seconds: number, round: (count: number) => number = Math.floor): string {
+  const units: [string, number][] = [['year', 365 * 86_400], ['day', 86_400], ['hour', 3600], ['minute', 60]];
+  const [name, size] = units.find(([, size]) => seconds >= 2 * size) ?? ['second', 1];
+  const count = round(seconds / size);
+  return count > 0 ? plural(count, name) : 'a moment';
+}
+
+/** Formats milliseconds since 1970 as a time of day in the user's time zone. */
+export function clock(time: number, precision: 'minute' | 'second' | 'millisecond' = 'second'): string {
+  const second = precision === 'minute' ? undefined : '2-digit';
+  const fractionalSecondDigits = precision === 'millisecond' ? 3 : undefined;
+  return new Date(time).toLocaleTimeString('en-GB', { hour: '2-digit', minute: '2-digit', second, fractionalSecondDigits });
+}
+
+/** Formats a date, with its year only if that was long ago. */
+export function day(time: number): string {
+  const year = Math.abs(Date.now() - time) > 180 * 86_400_000 ? 'numeric' : undefined;
+  return new Date(time).toLocaleDateString('en', { year, month: 'short', day: 'numeric' });
+}
+
+export function dayAndClock(time: number, precision?: Parameters<typeof clock>[1]): string {
+  return `${day(time)}, ${clock(time, precision)}`;
+}
+
 /** Formats a time in the user's time zone, without the date if it is today. Any other text stays as it is. */
 export function local(time: string): string {
   if (!/^\d{4}-.*(Z|[+-]\d\d:\d\d)$/.test(time)) return time;
   const date = new Date(time);
-  return date.toDateString() === new Date().toDateString() ? date.toLocaleTimeString() : date.toLocaleString();
+  return (date.toDateString() === new Date().toDateString() ? clock : dayAndClock)(date.getTime());
+}
+
+/** Turns a message of the node into a sentence, with local times, and without its advice for users of the shell. */
+export function sentence(text: string): string {
+  const own = text.replace(/ \(\.promote[^)]*\)/, '').replace(/(?<![\w/"])\d{4}-\d\d-\d\dT[\d:.]+Z/g, local);
+  return capitalize(own).replace(/(?<![.?!])$/, '.');
 }
 
 export function capitalize(text: string): string {

@@ -20,30 +20,33 @@ export interface Polled<T> {
   error?: string;
 }
 
-/** Calls `load` at once and then every `seconds`, while the page is visible. A change of `key` restarts it. */
-export function usePolled<T>(load: () => Promise<T>, seconds: number, key = ''): Polled<T> {
+/**
+ * Calls `load` at once and then every `seconds`, while the page is visible. A change of `key` restarts it. So does a
+ * change of `round`, which keeps the last value meanwhile.
+ */
+export function usePolled<T>(load: () => Promise<T>, seconds: number | ((value?: T) => number), key = '', round = ''): Polled<T> {
   const [polled, setPolled] = useState<Polled<T> & { key?: string }>({});
   const loadNow = useEffectEvent(load);
   useEffect(() => {
     let isCancelled = false;
     let timer: ReturnType<typeof setTimeout>;
     const next = async () => {
-      if (!document.hidden) {
-        const update = await loadNow().then(
-          (value) => ({ value, error: undefined }),
-          (error: Error) => ({ error: error.message }),
-        );
-        if (isCancelled) return;
-        setPolled((before) => ({ ...(before.key === key && before), ...update, key }));
-      }
-      timer = setTimeout(next, seconds * 1000);
+      if (document.hidden) return document.addEventListener('visibilitychange', next, { once: true });
+      const update: Polled<T> = await loadNow().then(
+        (value) => ({ value, error: undefined }),
+        (error: Error) => ({ error: error.message }),
+      );
+      if (isCancelled) return;
+      setPolled((before) => ({ ...(before.key === key && before), ...update, key }));
+      timer = setTimeout(next, (typeof seconds === 'number' ? seconds : seconds(update.value)) * 1000);
     };
     next();
     return () => {
       isCancelled = true;
       clearTimeout(timer);
+      document.removeEventListener('visibilitychange', next);
     };
-  }, [key, seconds]);
+  }, [key, seconds, round]);
   return polled.key === key ? polled : {};
 }
 
@@ -100,4 +103,19 @@ export function useStored<T>(name: string, first: T, storage = localStorage): [T
     setValue(value);
   };
   return [value, store];
+}
+
+/** A request that the user starts. All fields are missing before the first one. */
+export interface Task<T> extends Polled<T> {
+  isRunning?: boolean;
+}
+
+/** Returns the state of the latest request, and a function that starts one. */
+export function useTask<T>(): [Task<T>, (work: () => Promise<T>) => Promise<void>] {
+  const [task, setTask] = useState<Task<T>>({});
+  const start = async (work: () => Promise<T>): Promise<void> => {
+    setTask({ isRunning: true });
+    setTask(await work().then((value) => ({ value }), ({ message }: Error) => ({ error: message })));
+  };
+  return [task, start];
 }

@@ -1,8 +1,9 @@
 import { useEffect, useState } from 'preact/hooks';
 import { get, literal, query, rows, type Value } from './api';
-import { bytes, plural } from './format';
+import { plural } from './format';
 import { OptionControls, type Options, optionsText } from './import-options';
 import { Table } from './table';
+import { FileField, Notice, PageHeader } from './ui';
 import { type Progress, ProgressView, upload } from './upload';
 
 /** What the node has found in a file. */
@@ -50,16 +51,17 @@ export async function isTable(file: File): Promise<boolean> {
 export function ImportPage({ file, onChoose }: { file?: File; onChoose: (file?: File) => void }) {
   return (
     <main>
-      <h1>Import</h1>
-      <p>
-        Adds the rows of a CSV, TSV, JSON or Excel file to a table: all of them, or none. For a database or SQL text, see{' '}
-        <a href="#/backup">backup and restore</a>.
-      </p>
-      <label class="drop">
-        <input type="file" onChange={(event) => onChoose(event.currentTarget.files?.[0] ?? file)} />
-        {file ? `${file.name}, ${bytes(file.size)}` : 'Choose a file, or drop it here'}
-      </label>
-      {file && <Import key={`${file.name} ${file.lastModified}`} file={file} />}
+      <PageHeader title="Import" lead="Add the rows of a CSV, TSV, JSON or Excel file to a table: all of them, or none." />
+      <div class="card">
+        <FileField file={file} onChoose={(chosen) => onChoose(chosen ?? file)} />
+        {file ? (
+          <Import key={`${file.name} ${file.lastModified}`} file={file} />
+        ) : (
+          <p class="hint">
+            You see a preview before anything is written. For a database or SQL text, see <a href="#/backup">backup and restore</a>.
+          </p>
+        )}
+      </div>
     </main>
   );
 }
@@ -141,9 +143,9 @@ function Report({ description, lines, warnings, columns, count, rows }: Preview)
         ))}
       </ul>
       {warnings.map((warning, at) => (
-        <p key={at} class="warning">
+        <Notice key={at} tone="warning">
           {warning}
-        </p>
+        </Notice>
       ))}
       {count > rows.length && <p>These are the first {rows.length} rows:</p>}
       <Table columns={columns.map(({ name }) => name)} notes={columns.map(({ type }) => type.toLowerCase())} rows={rows} />

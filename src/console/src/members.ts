@@ -1,5 +1,5 @@
 /** The nodes of the cluster, and what each says about itself. */
-import { get, type Node, type Status } from './api';
+import { get, type Node, type Standby, type Status } from './api';
 
 /** A problem that an operator should act on. Only the server decides what counts as a problem. */
 export interface Problem {
@@ -28,6 +28,8 @@ export interface ClusterState {
   error?: string;
   /** The health of the node that serves this page, if it isn't among the members. */
   outsider?: Health;
+  /** Set if the node that serves this page is a standby, which is a member of no cluster. */
+  standby?: Standby;
 }
 
 /** The timeout for requests that this node forwards to other nodes. */
@@ -41,7 +43,9 @@ export async function fetchCluster(own?: string): Promise<ClusterState> {
   );
   const members = await Promise.all((nodes ?? []).map(fetchMember));
   const isMember = members.some(({ id }) => own === undefined || id === own);
-  return { own, members, error, outsider: isMember ? undefined : await fetchHealth(`status?${TIMEOUT}`) };
+  if (isMember) return { own, members, error };
+  const [outsider, standby] = await Promise.all([fetchHealth(`status?${TIMEOUT}`), get<Standby>('status?key=standby').catch(() => undefined)]);
+  return { own, members, error, outsider, standby: standby?.production ? standby : undefined };
 }
 
 /** Fetches the id of the node that serves this page. A node that is starting may have none. */

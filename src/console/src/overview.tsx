@@ -8,6 +8,8 @@ import { useEffectEvent } from './hooks';
 import { countRows, measureSize, type Size } from './measure';
 import { type RecoveryPoint, schemaUrl } from './recovery-point';
 import { Table } from './table';
+import { NoTables } from './tables';
+import { Notice } from './ui';
 
 /** What has been measured of a table so far. */
 interface Figures extends Partial<Size> {
@@ -52,8 +54,8 @@ export function Overview({ catalog, point }: { catalog: Catalog; point?: Recover
         {freeBytes > 0 && `, including ${bytes(freeBytes)} of free pages`}.{' '}
         {earliest && <small>Large tables were measured at {local(earliest)}.</small>}
       </p>
-      {[...figures].map(([name, { error }]) => error && <p key={name} class="bad">{name}: {error}</p>)}
-      {tables.length > 0 && <Table columns={COLUMNS} numeric={[1, 2, 3]} rows={rows} show={show} isComplete />}
+      {[...figures].map(([name, { error }]) => error && <Notice key={name} tone="bad">{name}: {error}</Notice>)}
+      {tables.length ? <Table columns={COLUMNS} numeric={[1, 2, 3]} rows={rows} show={show} isComplete /> : <NoTables />}
     </>
   );
 }

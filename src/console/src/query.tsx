@@ -7,6 +7,7 @@ import { Banner, type RecoveryPoint, PointPicker } from './recovery-point';
 import { ResultView } from './results';
 import { writesAllRows } from './statements';
 import { TableList } from './tables';
+import { Notice, PageHeader } from './ui';
 
 /** The outcome of a click on Run. Without a `point`, the results come from the current database. */
 type Outcome = { point?: RecoveryPoint } & ({ statements: string[]; results: Result[] } | { error: string });
@@ -138,7 +139,7 @@ export function Query({ hidden, point, onPoint, mayTimeTravel }: Props) {
 
   return (
     <main hidden={hidden} class={point && 'time-travel'}>
-      <h1>Query</h1>
+      <PageHeader title="Query" />
       {point && <Banner point={point} progress={progress} onEnd={() => onPoint()} />}
       <div class="split">
         <TableList polled={known} point={point} />
@@ -225,7 +226,7 @@ export function Query({ hidden, point, onPoint, mayTimeTravel }: Props) {
             </details>
           )}
           <div aria-live="polite" ref={results}>
-            {outcome && 'error' in outcome && <p class="bad">{outcome.error}</p>}
+            {outcome && 'error' in outcome && <Notice tone="bad">{outcome.error}</Notice>}
             {outcome &&
               'results' in outcome &&
               outcome.results.map((result, at) => (

@@ -6,6 +6,7 @@ import { local, plural } from './format';
 import { useEffectEvent } from './hooks';
 import { restoreUrl } from './recovery-point';
 import { plain, Table } from './table';
+import { Notice } from './ui';
 import { Sql } from './write';
 import { describeWrites, type Write } from './writes';
 
@@ -86,10 +87,12 @@ interface Props {
   target: string;
   /** The write to undo, if it is known. */
   write?: Write;
+  /** Without this, the user only sees the comparison. */
+  mayRestore: boolean;
 }
 
 /** Shows what a restore would change, does it, and offers to undo it. */
-export function Restore({ target, write }: Props) {
+export function Restore({ target, write, mayRestore }: Props) {
   const [state, setState] = useState<RestoreState>({ is: 'busy', progress: '' });
   const [onLeave] = useState(() => new AbortController());
   const run = async (work: (onProgress: OnProgress) => Promise<RestoreState>, tried?: string) => {
@@ -118,12 +121,14 @@ export function Restore({ target, write }: Props) {
     return () => onLeave.abort();
   }, [onLeave]);
   return (
-    <>
-      <p>
+    <div class="card restore">
+      <p class="bar back">
         <a href="#/past">All writes</a>
+        <a href="#/backup">The timeline</a>
       </p>
-      {write ? <Sql write={write} /> : target.startsWith('write=') && <h2>{describeWrites(new URLSearchParams(target))}</h2>}
-      {point && !point.includes('/') && <h2>Restore from {local(point)}</h2>}
+      {target.startsWith('write=') && <h2>{describeWrites(new URLSearchParams(target))}</h2>}
+      {write && <Sql write={write} />}
+      {point && <h2>{describePoint(point, state.is === 'compared' ? state.comparison.time : null)}</h2>}
       <div role="status">
         {state.is === 'busy' && (
           <p>
@@ -132,7 +137,7 @@ export function Restore({ target, write }: Props) {
         )}
         {state.is === 'failed' && (
           <>
-            <p class="bad">{state.error}</p>
+            <Notice tone="bad">{state.error}</Notice>
             <p class="bar">
               <button type="button" onClick={compare}>
                 Compare again
@@ -154,15 +159,21 @@ export function Restore({ target, write }: Props) {
       </div>
       {state.is === 'compared' && (
         <>
-          <RestoreForm target={target} comparison={state.comparison} onRestore={restore} />
-          <Beside target={target} comparison={state.comparison} onRestore={restore} />
+          <RestoreForm target={target} comparison={state.comparison} mayRestore={mayRestore} onRestore={restore} />
+          {mayRestore && <Beside target={target} comparison={state.comparison} onRestore={restore} />}
           {state.comparison.tables.map(({ name, columns, samples }) => (
             <Samples key={name} title={`Some rows of ${name}`} columns={columns} samples={samples} />
           ))}
         </>
       )}
-    </>
+    </div>
   );
+}
+
+/** Names a recovery point by its own name or time, or else by the `time` that a comparison has found. */
+function describePoint(at: string, time: string | null): string {
+  const name = at.includes('/') ? time : at;
+  return name ? `Back to ${local(name)}` : 'Back to an earlier state';
 }
 
 /**
@@ -204,10 +215,10 @@ interface FormProps {
 }
 
 /** Shows the comparison, and asks what to restore. */
-function RestoreForm({ target, comparison, onRestore }: FormProps) {
+function RestoreForm({ target, comparison, mayRestore, onRestore }: FormProps & { mayRestore: boolean }) {
   const { time, seconds, refusal, kept_schema: keptSchema } = comparison;
   const query = new URLSearchParams(target);
-  const isPoint = query.has('at') && !query.has('table');
+  const isPoint = mayRestore && query.has('at') && !query.has('table');
   const changes = ({ added, removed, changed }: Counts) => added + removed + changed > 0;
   const isInSchema = (table: Counts) => comparison.schema.some(({ name }) => name === table.name);
   const tables: Counts[] = comparison.tables.filter((table) => changes(table) || table.kept || isInSchema(table));
@@ -231,10 +242,10 @@ function RestoreForm({ target, comparison, onRestore }: FormProps) {
         onRestore(query.toString(), acceptsPart);
       }}
     >
-      {refusal && <p class="bad">This can't be undone: {withoutWayOut(refusal)}</p>}
+      {refusal && <Notice tone="bad">This can't be undone: {withoutWayOut(refusal)}</Notice>}
       {isNothing && !refusal && <p>There is nothing to restore: no data differs.</p>}
       {!refusal && <SchemaChanges schema={schema} tense={0} />}
-      <ul class="plain" hidden={!!refusal}>
+      <ul class="changes" hidden={!!refusal}>
         {tables.map((table) => (
           <li key={table.name}>
             {isPoint ? (
@@ -270,23 +281,23 @@ function RestoreForm({ target, comparison, onRestore }: FormProps) {
       {isPoint && !isNothing && !isChosen && <p>Choose what to restore.</p>}
       {keptSchema && <SchemaStays {...keptSchema} />}
       <KeptRows tables={tables} />
-      {isPossible && (query.has('write') || kept > 0 || keptSchema) && (
+      {mayRestore && isPossible && (query.has('write') || kept > 0 || keptSchema) && (
         <p class={kept || keptSchema ? 'warning' : undefined}>
           <label>
             <input type="checkbox" checked={acceptsPart} onChange={() => setAcceptsPart(!acceptsPart)} /> {leaving(kept, !!keptSchema)}
           </label>
         </p>
       )}
-      {confirmation && isChosen && (
-        <p class="warning">
+      {mayRestore && confirmation && isChosen && (
+        <Notice tone="warning">
           <label>
             {isWhole ? 'The whole database' : 'Your selection'} will be as it {time ? `was at ${local(time)}` : 'is in the file'}. Later
             writes to it will be lost. Type <b>{confirmation}</b> to confirm this:{' '}
             <input required autocapitalize="off" value={typed} onInput={(event) => setTyped(event.currentTarget.value)} />
           </label>
-        </p>
+        </Notice>
       )}
-      <p class="bar">
+      <p class="bar" hidden={!mayRestore}>
         <button class="main" disabled={!isChosen || typed.trim().toLowerCase() !== confirmation.toLowerCase()}>
           {query.has('at') ? 'Restore' : 'Undo the write'}
         </button>
@@ -308,9 +319,9 @@ function leaving(kept: number, hasKeptSchema: boolean): string {
 
 function SchemaStays({ reason, changes }: KeptSchema) {
   return (
-    <p class="warning">
+    <Notice tone="warning">
       The schema can't go back, because {reason}. It stays as it is for: {changes.map(({ type, name }) => `${type} ${name}`).join(', ')}.
-    </p>
+    </Notice>
   );
 }
 
@@ -396,7 +407,7 @@ function Samples({ title, columns, samples }: { title: string; columns: string[]
   return (
     <>
       <h3>{title}</h3>
-      <Table columns={['', ...columns]} rows={rows} show={show} />
+      <Table columns={['What happens', ...columns]} rows={rows} show={show} />
     </>
   );
 }

@@ -2,6 +2,7 @@ import type { Result, Value } from './api';
 import { plural } from './format';
 import { restoreUrl } from './recovery-point';
 import { Table } from './table';
+import { Notice } from './ui';
 
 interface Props {
   statement: string;
@@ -45,7 +46,7 @@ export function ResultView({ statement, result, hasCompany }: Props) {
         )}
       </header>
       {error ? (
-        <p class="bad">{error}</p>
+        <Notice tone="bad">{error}</Notice>
       ) : !columns ? (
         <p>
           {changesRows ? `${plural(rows_affected ?? 0, 'row')} changed` : 'Done'}
@@ -69,7 +70,7 @@ export function ResultView({ statement, result, hasCompany }: Props) {
 
 /** Warns that the displayed values may differ from the stored values. */
 function Converted() {
-  return <p class="warning">Dates and booleans may differ from what is stored: the node that answered runs an older version.</p>;
+  return <Notice tone="warning">Dates and booleans may differ from what is stored: the node that answered runs an older version.</Notice>;
 }
 
 /** Shows the steps of a query plan as a tree. Each step has an id, the id of its parent step, and a description. */

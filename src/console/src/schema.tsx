@@ -10,6 +10,7 @@ import { pointOf, type RecoveryPoint, schemaUrl } from './recovery-point';
 import { go, type Route } from './route';
 import { Table } from './table';
 import { StaleWarning } from './tables';
+import { Loading, Notice } from './ui';
 
 /** A row of `sqlite_schema`. */
 interface Item {
@@ -51,8 +52,13 @@ export function Schema({ route, mayTimeTravel }: { route: Route; mayTimeTravel: 
       onPoint={(point) => go(schemaUrl(name, point))}
       onRefresh={refresh}
     >
-      {name && <a href={schemaUrl('', point)}>All tables</a>}
-      {error && <p class="bad">{error}</p>}
+      {name && (
+        <p class="back">
+          <a href={schemaUrl('', point)}>All tables</a>
+        </p>
+      )}
+      {error && <Notice tone="bad">{error}</Notice>}
+      {!value && !error && <Loading>Reading the schema …</Loading>}
       {value?.catalog.isLocal && <StaleWarning />}
       {value?.definition && <TableDefinition definition={value.definition} point={point} onChange={refresh} />}
       {value && !value.definition && <Overview catalog={value.catalog} point={point} />}
@@ -69,7 +75,7 @@ interface DefinitionProps {
 function TableDefinition({ definition: { table, parts, columns, error }, point, onChange }: DefinitionProps) {
   const [failure, setFailure] = useState('');
   const drop = async (item: Item) => {
-    if (!confirm(`Drop the ${item.type} ${item.name}? Without point-in-time recovery, this can't be undone.`)) return;
+    if (!confirm(`Drop the ${item.type} ${item.name}? You can undo that only for as long as the past is kept.`)) return;
     const [result] = await run([`DROP ${item.type.toUpperCase()} ${quote(item.name)}`]);
     if (result?.error) throw new Error(result.error);
     forgetMeasurements();
@@ -84,7 +90,7 @@ function TableDefinition({ definition: { table, parts, columns, error }, point, 
       </button>
     );
   return (
-    <article>
+    <article class="card">
       <h2>{table.name}</h2>
       <p class="bar">
         <a class="button main" href={browseUrl({ table: table.name, point })}>
@@ -92,8 +98,8 @@ function TableDefinition({ definition: { table, parts, columns, error }, point, 
         </a>
         {dropButton(table)}
       </p>
-      {failure && <p class="bad">{failure}</p>}
-      {error ? <p class="bad">{error}</p> : <Table columns={COLUMNS} rows={columns} isComplete />}
+      {failure && <Notice tone="bad">{failure}</Notice>}
+      {error ? <Notice tone="bad">{error}</Notice> : <Table columns={COLUMNS} rows={columns} isComplete />}
       <pre>{table.sql}</pre>
       {parts.map((part) => (
         <details key={`${part.type} ${part.name}`}>

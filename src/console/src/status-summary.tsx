@@ -11,6 +11,7 @@ interface Props {
 /** Shows the most important values of a node's `/status` in plain words. */
 export function StatusSummary({ status: { build, node, store = {}, auto_backups: backups }, freeBytes }: Props) {
   const { raft, sqlite3, leader } = store;
+  const proved = backups?.history?.proved_up_to;
   const entry = (index: number) => index.toLocaleString('en');
   const facts: Record<string, string | undefined> = {
     Node: store.node_id,
@@ -27,11 +28,12 @@ export function StatusSummary({ status: { build, node, store = {}, auto_backups:
     'Free disk space': freeBytes === undefined ? 'unknown' : bytes(freeBytes),
     'Automatic backups': backups ? `every ${duration(backups.upload_interval)} to ${backups.upload_destination}` : raft && 'off',
     'Last backup': backups && age(backups.last_upload_age),
+    'Log archive verified up to': proved && !proved.startsWith('0001') ? local(proved) : undefined,
     'Last error of a backup': backups?.last_error,
     'Last error of the log archive': backups?.history?.last_error,
   };
   return (
-    <dl aria-label="Summary">
+    <dl class="summary">
       {Object.entries(facts).map(
         ([name, value]) =>
           value && (

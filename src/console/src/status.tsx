@@ -3,6 +3,7 @@ import { get, send } from './api';
 import { usePolled, useStored } from './hooks';
 import type { Member } from './members';
 import { StatusSummary } from './status-summary';
+import { Card, Loading, Notice, PageHeader } from './ui';
 
 type Tree = { [key: string]: Tree } | Tree[] | string | number | boolean | null;
 
@@ -20,9 +21,8 @@ export function Status({ members }: { members: Member[] }) {
   const found = matching(status ?? {}, '', wanted) ?? {};
   const raw = JSON.stringify(found, null, 2);
   return (
-    <main>
-      <h1>Status</h1>
-      <p class="bar">
+    <main class="stack">
+      <PageHeader title="Status">
         <label>
           Node{' '}
           <select value={node} onChange={(event) => setNode(event.currentTarget.value)}>
@@ -37,31 +37,34 @@ export function Status({ members }: { members: Member[] }) {
         <label>
           <input type="checkbox" checked={isRefreshed} onChange={() => setRefreshed(!isRefreshed)} /> Refresh every 5 s
         </label>
-      </p>
-      {error && <p class="bad">{error}</p>}
-      {status && <StatusSummary status={status} freeBytes={freeBytes} />}
-      <h2>All values</h2>
-      <p class="bar">
-        <input
-          type="search"
-          placeholder="Find a name or a value"
-          aria-label="Find a name or a value"
-          value={filter}
-          onInput={(event) => setFilter(event.currentTarget.value)}
-        />
-        <label>
-          <input type="checkbox" checked={isRaw} onChange={() => setRaw(!isRaw)} /> As JSON
-        </label>
-        <button type="button" onClick={() => navigator.clipboard.writeText(raw)}>
-          Copy
-        </button>
-      </p>
-      {status && !Object.keys(found).length && <p>Nothing matches.</p>}
-      {isRaw ? (
-        <pre>{raw}</pre>
-      ) : (
-        Object.entries(found).map(([name, part]) => <Part key={name} name={name} tree={part} isOpen={!!wanted} />)
-      )}
+      </PageHeader>
+      {error && <Notice tone="bad">{error}</Notice>}
+      <Card title="At a glance">
+        {status ? <StatusSummary status={status} freeBytes={freeBytes} /> : !error && <Loading>Asking the node …</Loading>}
+      </Card>
+      <Card title="All values">
+        <p class="bar">
+          <input
+            type="search"
+            placeholder="Find a name or a value"
+            aria-label="Find a name or a value"
+            value={filter}
+            onInput={(event) => setFilter(event.currentTarget.value)}
+          />
+          <label>
+            <input type="checkbox" checked={isRaw} onChange={() => setRaw(!isRaw)} /> As JSON
+          </label>
+          <button type="button" onClick={() => navigator.clipboard.writeText(raw)}>
+            Copy
+          </button>
+        </p>
+        {status && !Object.keys(found).length && <p>Nothing matches.</p>}
+        {isRaw ? (
+          <pre>{raw}</pre>
+        ) : (
+          Object.entries(found).map(([name, part]) => <Part key={name} name={name} tree={part} isOpen={!!wanted} />)
+        )}
+      </Card>
     </main>
   );
 }

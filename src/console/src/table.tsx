@@ -64,7 +64,7 @@ export function Table({ columns, notes, rows, show = plain, sorting, isComplete,
               {columns.map((name, column) => (
                 <th key={column} aria-sort={direction(column)} class={isNumeric[column] ? 'number' : ''}>
                   <button type="button" onClick={() => sort(column)}>
-                    {name}
+                    {name || <span class="unseen">Without a name</span>}
                   </button>
                   {notes?.[column] && <small>{notes[column]}</small>}
                 </th>

@@ -1,8 +1,11 @@
+import { Table2 } from 'lucide-preact';
+import type { JSX } from 'preact';
 import { useEffect, useRef, useState } from 'preact/hooks';
 import { browseUrl } from './browse/view';
 import type { Catalog } from './catalog';
 import type { Polled } from './hooks';
 import type { RecoveryPoint } from './recovery-point';
+import { Empty, Loading, Notice } from './ui';
 
 interface Props {
   polled: Polled<Catalog>;
@@ -28,8 +31,9 @@ export function TableList({ polled: { value, error }, point, current }: Props) {
         value={filter}
         onInput={(event) => setFilter(event.currentTarget.value)}
       />
-      {error && <p class="bad">{error}</p>}
+      {error && <Notice tone="bad">{error}</Notice>}
       {value?.isLocal && current === undefined && <StaleWarning />}
+      {!value && !error && <Loading>Reading the tables …</Loading>}
       <ul ref={listRef}>
         {found?.map(({ name, type }) => (
           <li key={name}>
@@ -39,12 +43,20 @@ export function TableList({ polled: { value, error }, point, current }: Props) {
           </li>
         ))}
       </ul>
-      {found?.length === 0 && <p>{value?.tables.length ? 'No table has this name.' : 'There are no tables.'}</p>}
+      {found?.length === 0 && <p class="hint">{value?.tables.length ? 'No table has this name.' : 'There are no tables.'}</p>}
     </nav>
+  );
+}
+
+export function NoTables(): JSX.Element {
+  return (
+    <Empty icon={Table2}>
+      This database has no tables. <a href="#/start">Load a file or a sample</a>, or <a href="#/query">create a table</a>.
+    </Empty>
   );
 }
 
 /** Warns that the node has answered from its own database. */
 export function StaleWarning() {
-  return <p class="warning">There is no leader. These are this node's tables, which may be stale.</p>;
+  return <Notice tone="warning">There is no leader. These are this node's tables, which may be stale.</Notice>;
 }

@@ -1,3 +1,5 @@
+import { Notice } from './ui';
+
 /** The progress of an upload. `sent` goes from 0 to 1. */
 export type Progress = { sent: number } | { done: string; answer?: string } | { error: string };
 
@@ -7,9 +9,9 @@ export function ProgressView({ progress }: { progress?: Progress }) {
     <div role="status">
       {isRunning && <progress value={progress.sent < 1 ? progress.sent : undefined} aria-label="Upload" />}
       {isRunning && (progress.sent < 1 ? ` ${Math.floor(progress.sent * 100)} % sent` : ' Checking the file …')}
-      {progress && 'done' in progress && <p class="good">{progress.done}</p>}
-      {progress && 'done' in progress && warnings(progress.answer).map((warning) => <p key={warning} class="warning">{warning}</p>)}
-      {progress && 'error' in progress && <p class="bad">{progress.error}</p>}
+      {progress && 'done' in progress && <Notice tone="good">{progress.done}</Notice>}
+      {progress && 'done' in progress && warnings(progress.answer).map((warning) => <Notice key={warning} tone="warning">{warning}</Notice>)}
+      {progress && 'error' in progress && <Notice tone="bad">{progress.error}</Notice>}
     </div>
   );
 }

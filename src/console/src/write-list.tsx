@@ -1,11 +1,12 @@
 import { useEffect, useRef, useState } from 'preact/hooks';
-import type { MissingPermissions } from './api';
 import { local } from './format';
 import { useEffectEvent } from './hooks';
+import type { Permissions } from './permissions';
 import { type RecoveryPoint, restoreUrl, TimeInput } from './recovery-point';
 import { Restore } from './restore';
+import { Loading, Notice, PageHeader } from './ui';
 import { Item } from './write';
-import { chosenWrite, find, type Found, type Filter, rangeTarget } from './writes';
+import { chosenWrite, find, type Found, type Filter, rangeTarget, type Write } from './writes';
 
 const NO_FILTER: Filter = { text: '', table: '', rows: '', counted: 'changed' };
 
@@ -19,20 +20,22 @@ interface Props {
   hidden: boolean;
   /** What to undo or restore, as a query string of `/db/restore`. If it is empty, the page lists writes. */
   chosen: string;
-  missing?: MissingPermissions;
+  /** The write that was last chosen on the timeline. `chosen` may refer to it, although the list lacks it. */
+  timelineWrite?: Write;
+  permissions: Permissions;
   onTimeTravel: (point: RecoveryPoint) => void;
 }
 
 /**
  * Lists writes, and undoes them. The component stays mounted while another page is shown, so that it keeps its results.
  */
-export function WriteList({ hidden, chosen, missing, onTimeTravel }: Props) {
+export function WriteList({ hidden, chosen, timelineWrite, permissions: { may, lacks }, onTimeTravel }: Props) {
   const [filter, setFilter] = useState(NO_FILTER);
   const [found, setFound] = useState<Found>();
   const [error, setError] = useState('');
   const searchRef = useRef<AbortController>(undefined);
   const [isSearching, setSearching] = useState(false);
-  const isList = !hidden && !chosen && !!missing && !missing['/db/log'];
+  const isList = !hidden && !chosen && may('query');
 
   const search = async (from: Found) => {
     searchRef.current?.abort();
@@ -55,24 +58,25 @@ export function WriteList({ hidden, chosen, missing, onTimeTravel }: Props) {
   useEffect(() => (isList ? searchSoon() : undefined), [isList, filterKey]);
 
   const change = (changes: Partial<Filter>) => setFilter({ ...filter, ...changes });
-  const needed = missing?.['/db/restore'];
   const isFiltered = !!(filter.text || filter.table || filter.from);
-  const range = isFiltered && !needed && !isSearching && found && rangeTarget(found.writes, filter);
+  const range = isFiltered && may('restore') && !isSearching && found && rangeTarget(found.writes, filter);
   return (
     <main hidden={hidden}>
-      <h1>Recent writes</h1>
-      {needed && (
-        <p class="warning">
-          To undo a write, your user also needs the permission{needed.length > 1 && 's'} {needed.join(' and ')}.
-        </p>
+      {chosen ? (
+        <PageHeader title={new URLSearchParams(chosen).has('write') ? 'Undo' : 'Compare and restore'} lead="Nothing changes until you confirm." />
+      ) : (
+        <PageHeader title="Recent writes" lead="If data is wrong or missing, find the write that caused it, and undo it. Later writes are kept." />
       )}
-      {missing && chosen && !needed && (
-        <Restore key={chosen} target={chosen} write={chosenWrite(found?.writes ?? [], chosen)} />
+      {lacks('restore') && <Notice tone="neutral">To bring rows back, your user also needs {lacks('restore')}.</Notice>}
+      {chosen && may('timeTravel') && (
+        <Restore
+          key={chosen}
+          target={chosen}
+          write={chosenWrite([...(found?.writes ?? []), ...(timelineWrite ? [timelineWrite] : [])], chosen)}
+          mayRestore={may('restore')}
+        />
       )}
       <div hidden={!isList}>
-        <p>
-          Writes, newest first. If data is wrong or missing, find the write that caused it, and undo it. Later writes are kept.
-        </p>
         <FilterForm filter={filter} onChange={change} />
         {found?.writes.some(({ before }) => !before) && <TooOld />}
         {range && (
@@ -80,18 +84,19 @@ export function WriteList({ hidden, chosen, missing, onTimeTravel }: Props) {
             <a href={restoreUrl(range)}>Take back these {found.writes.length} writes, and all between them …</a>
           </p>
         )}
+        {isList && !found && !error && <Loading>Reading the log …</Loading>}
         <ol class="writes" aria-busy={isSearching}>
           {found?.writes.map((write) => (
             <Item
               key={write.before ?? write.index}
               write={write}
               onTable={(table) => change({ table })}
-              onTimeTravel={missing?.['/db/query/past'] ? undefined : onTimeTravel}
-              mayUndo={!needed}
+              onTimeTravel={may('timeTravel') ? onTimeTravel : undefined}
+              mayUndo={may('restore')}
             />
           ))}
         </ol>
-        {error && <p class="bad">{error}</p>}
+        {error && <Notice tone="bad">{error}</Notice>}
         <p class="bar" role="status">
           <button type="button" onClick={refresh}>
             Refresh
@@ -114,7 +119,7 @@ export function WriteList({ hidden, chosen, missing, onTimeTravel }: Props) {
 function FilterForm({ filter, onChange }: { filter: Filter; onChange: (changes: Partial<Filter>) => void }) {
   const { text, table, from, until, rows, counted } = filter;
   return (
-    <form class="bar" role="search" onSubmit={(event) => event.preventDefault()}>
+    <form class="bar write-filter" role="search" onSubmit={(event) => event.preventDefault()}>
       <input
         type="search"
         placeholder="Find in the SQL"
@@ -166,9 +171,9 @@ function FilterForm({ filter, onChange }: { filter: Filter; onChange: (changes: 
 
 function TooOld() {
   return (
-    <p class="warning">
-      The writes that have no button are too old to be undone. To reach further back in future, raise <code>-recent-past</code>, or set{' '}
-      <code>history</code> in the file of <code>-auto-backup</code>.
-    </p>
+    <Notice tone="warning">
+      The writes that have no button are too old to be undone. To reach further back in future, raise <code>-recent-past</code>, or keep a log archive
+      with <code>-backup</code>.
+    </Notice>
   );
 }

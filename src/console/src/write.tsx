@@ -1,8 +1,8 @@
 import type { Value } from './api';
 import { browseUrl } from './browse/view';
-import { bytes, local, plural } from './format';
+import { local, plural } from './format';
 import { type RecoveryPoint, restoreUrl } from './recovery-point';
-import { describeWrites, part, requests, target, type Write } from './writes';
+import { part, requests, summary, target, type Write } from './writes';
 
 interface Props {
   write: Write;
@@ -28,7 +28,7 @@ export function Item({ write, onTable, onTimeTravel, mayUndo }: Props) {
         {write.failed && <span class="warning">failed</span>}
         {(user || address) && <small>{[user && `by ${user}`, address && `from ${address}`].filter(Boolean).join(' ')}</small>}
         {names.map((name) => (
-          <button key={name} type="button" title={`Only writes to ${name}`} onClick={() => onTable(name)}>
+          <button key={name} type="button" class="chip" title={`Only writes to ${name}`} onClick={() => onTable(name)}>
             {name}
           </button>
         ))}
@@ -73,23 +73,15 @@ const PREVIEW_LENGTH = 300;
 /** Shows what a write has done, in SQL if it had some. */
 export function Sql({ write }: { write: Write }) {
   const { kind, statements = [], truncated } = write;
-  const size = write.bytes ? `, with ${bytes(write.bytes)}` : '';
   if (kind === 'load' && statements.length) {
     return (
       <div>
-        <p>SQL text was imported{size}. These are its first statements of each kind:</p>
+        <p>{summary(write)} These are its first statements of each kind:</p>
         <pre>{statements.map(({ sql }) => sql).join('\n')}</pre>
       </div>
     );
   }
-  if (kind === 'load') return <p>A file was loaded{size}.</p>;
-  if (kind === 'undo') {
-    const undone = new URLSearchParams(write.undone);
-    if (undone.has('write')) return <p>{describeWrites(undone)} {undone.get('write')?.includes('..') ? 'were' : 'was'} undone.</p>;
-    return <p>{write.tables ? 'Tables were' : 'The whole database was'} restored from {undone.get('at')}.</p>;
-  }
-  if (kind === 'boot') return <p>A file has replaced the whole database.</p>;
-  if (kind === 'vacuum') return <p>VACUUM compacted the database. No row changed.</p>;
+  if (['load', 'undo', 'boot', 'vacuum'].includes(kind)) return <p>{summary(write)}</p>;
   const text = statements.map(({ sql, parameters }) => sql + values(parameters)).join(';\n') + (truncated ? ' …' : '');
   if (text.length <= PREVIEW_LENGTH) return <pre>{text}</pre>;
   return (

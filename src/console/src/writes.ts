@@ -1,4 +1,5 @@
 import { get, type Value } from './api';
+import { bytes, local } from './format';
 
 /** A write, as `/db/log` describes it. */
 export interface Write {
@@ -15,6 +16,7 @@ export interface Write {
   tables?: string[];
   /** May be unknown for writes from before the node's start. */
   rows_changed?: number;
+  rows_deleted?: number;
   failed?: true;
   /** Size of the file that was loaded. */
   bytes?: number;
@@ -73,6 +75,19 @@ export function describeWrites(query: URLSearchParams): string {
   const [first, last] = (query.get('write') ?? '').replace(/.*\//, '').split('..');
   const tables = query.getAll('table').join(', ');
   return (last ? `All writes from ${first} to ${last}` : `Write ${first}`) + (tables && ` in ${tables}`);
+}
+
+/** Describes a write in one line: its SQL without the parameters, or what it has done. */
+export function summary({ kind, statements, undone, tables, bytes: size }: Write): string {
+  if (kind === 'load') return `${statements?.length ? 'SQL text was imported' : 'A file was loaded'}${size ? `, with ${bytes(size)}` : ''}.`;
+  if (kind === 'undo') {
+    const query = new URLSearchParams(undone);
+    if (query.has('write')) return `${describeWrites(query)} ${query.get('write')?.includes('..') ? 'were' : 'was'} undone.`;
+    return `${tables ? 'Tables were' : 'The whole database was'} restored from ${local(query.get('at') ?? '')}.`;
+  }
+  if (kind === 'boot') return 'A file has replaced the whole database.';
+  if (kind === 'vacuum') return 'VACUUM compacted the database. No row changed.';
+  return (statements ?? []).map(({ sql }) => sql).join('; ');
 }
 
 /** Returns one of the queued requests that were batched into a write. */

@@ -2,7 +2,7 @@
 import assert from 'node:assert/strict';
 import type { Page, Route } from 'playwright-core';
 import type { Visit } from './browser.ts';
-import { execute, startSingleNode } from './cluster.ts';
+import { execute, start } from './cluster.ts';
 
 const numbers = (count: number) => `WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < ${count})`;
 
@@ -54,7 +54,7 @@ const WALKS: [table: string, parameters: string, sql: string][] = [
 ];
 
 export async function browse(program: string, { page, step, picture, hasPictures }: Visit): Promise<void> {
-  const { url, stop } = await startSingleNode(program, []);
+  const { url, stop } = await start(program, {});
   await execute(url, ...TABLES);
   const button = (name: string) => page.getByRole('button', { name, exact: true });
   const link = (name: string) => page.getByRole('article').getByRole('link', { name, exact: true });
@@ -193,7 +193,7 @@ async function load(page: Page, action: () => Promise<unknown>): Promise<void> {
 }
 
 async function pictureMillion(program: string, page: Page, picture: Visit['picture']): Promise<void> {
-  const { url, stop } = await startSingleNode(program, []);
+  const { url, stop } = await start(program, {});
   await execute(
     url,
     'CREATE TABLE customers(id INTEGER PRIMARY KEY, name TEXT NOT NULL)',
@@ -206,19 +206,10 @@ async function pictureMillion(program: string, page: Page, picture: Visit['pictu
     `${numbers(1_000_000)} INSERT INTO orders SELECT i, i * 7919 % 5000 + 1, datetime(1735689600 + i * 60, 'unixepoch'),
       CASE i % 7 WHEN 0 THEN 'open' WHEN 1 THEN 'paid' ELSE 'shipped' END, i * 7907 % 49999 / 100.0 FROM n`,
   );
-  await page.goto(`${url}/console/#/schema`);
-  await page.getByRole('row', { name: /^refunds 2,460 rows .* kB/ }).waitFor();
-  const desktop = page.viewportSize()!;
-  await page.setViewportSize({ ...desktop, height: 340 });
-  await picture('schema');
-  await page.setViewportSize(desktop);
   await page.goto(`${url}/console/#/browse/orders?desc=placed`);
   await page.getByText('1–100 of 1,000,000 rows').waitFor();
   await page.getByText('MB, indexes').waitFor();
   await picture('browse');
-  await page.setViewportSize({ width: 360, height: 740 });
-  await picture('browse-phone');
-  await page.setViewportSize(desktop);
   await page.goto('about:blank');
   await stop();
 }

@@ -10,6 +10,19 @@ export interface Visit {
   hasPictures: boolean;
 }
 
+/** Returns a function that does a part of a visit. Each part goes on where the one before it has ended. */
+export function stepsOn(page: Page): Visit['step'] {
+  return async (name, visit) => {
+    try {
+      await visit();
+    } catch (error) {
+      console.error(`FAILED: ${name}\n\nThe page:\n${await page.locator('body').innerText()}\n`);
+      throw error;
+    }
+    console.log(`ok: ${name}`);
+  };
+}
+
 /** Starts the `chromium` that is on the PATH. It finds no host but this machine. */
 export function launch(): Promise<Browser> {
   const folders = process.env.PATH?.split(delimiter) ?? [];

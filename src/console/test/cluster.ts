@@ -10,63 +10,69 @@ export interface Node {
   id: string;
   url: string;
   process: ChildProcess;
+  /** Starts the node again after it was killed, and waits until it is ready. */
+  restart: () => Promise<void>;
 }
 
-/** Starts a cluster of three nodes with automatic backups, each node with its data in a folder of its own. */
-export async function start(program: string): Promise<{ nodes: Node[]; stop: () => Promise<void> }> {
+export interface User {
+  username: string;
+  password: string;
+  perms: string[];
+}
+
+interface Options {
+  /** The ids of the nodes. Without them, there is one node, which has no id of its own. */
+  ids?: string[];
+  /** The first user may do everything. */
+  users?: User[];
+  /** The content of the file for `-auto-backup`. It gets a folder that it can use as a store. */
+  backups?: (folder: string) => object;
+  flags?: string[];
+  environment?: Record<string, string>;
+}
+
+/** Starts a cluster, each node with its data in a folder of its own. */
+export async function start(program: string, options: Options): Promise<{ nodes: Node[]; url: string; stop: () => Promise<void> }> {
+  const { ids = [''], users = [], backups, environment } = options;
   const directory = mkdtempSync(join(tmpdir(), 'rqlite-console-'));
-  const backups = join(directory, 'backups.json');
-  const history = { every: '1s' };
-  const location = { dir: join(directory, 'backups'), name: 'shop.sqlite.gz' };
-  writeFileSync(backups, JSON.stringify({ version: 1, type: 'file', interval: '2s', history, sub: location }));
-  const addresses = await Promise.all(['n1', 'n2', 'n3'].map(async (id) => ({ id, http: await freeAddress(), raft: await freeAddress() })));
-  const all = addresses.map(({ raft }) => raft).join(',');
-  const nodes = addresses.map(({ id, http, raft }) => {
-    const flags = ['-node-id', id, '-http-addr', http, '-raft-addr', raft, '-bootstrap-expect', '3', '-join', all];
-    const log = openSync(join(directory, `${id}.log`), 'w');
-    const node = spawn(program, [...flags, '-auto-backup', backups, join(directory, id)], {
-      stdio: ['ignore', log, log],
-    });
-    process.on('exit', () => node.kill('SIGKILL'));
-    return { id, url: `http://${http}`, process: node };
+  const file = (name: string, content: unknown): string => {
+    writeFileSync(join(directory, name), JSON.stringify(content));
+    return join(directory, name);
+  };
+  const addresses = await Promise.all(ids.map(async (id) => ({ id, http: await freeAddress(), raft: await freeAddress() })));
+  const flags = [...(options.flags ?? [])];
+  if (ids.length > 1) flags.push('-bootstrap-expect', `${ids.length}`, '-join', addresses.map(({ raft }) => raft).join(','));
+  if (users[0]) flags.push('-auth', file('users.json', users), ...(ids.length > 1 ? ['-join-as', users[0].username] : []));
+  if (backups) flags.push('-auto-backup', file('backups.json', backups(join(directory, 'store'))));
+  const isReady = (url: string): Promise<void> =>
+    until(`${url} is ready`, async () => (await fetch(`${url}/readyz`, { headers: authorization(users[0]) }).catch(() => undefined))?.ok);
+  const nodes = addresses.map(({ id, http, raft }): Node => {
+    const run = (): ChildProcess => {
+      const log = openSync(join(directory, `node${id}.log`), 'a');
+      const own = [...(id ? ['-node-id', id] : []), '-http-addr', http, '-raft-addr', raft, ...flags, join(directory, `node${id}`)];
+      return spawn(program, own, { stdio: ['ignore', log, log], env: { ...process.env, ...environment } });
+    };
+    const restart = (): Promise<void> => {
+      node.process = run();
+      return isReady(node.url);
+    };
+    const node = { id, url: `http://${http}`, process: run(), restart };
+    running.add(node);
+    return node;
   });
-  const stop = async () => {
+  const stop = async (): Promise<void> => {
     for (const { process } of nodes) await kill(process);
     rmSync(directory, { recursive: true });
   };
-  for (const { url } of nodes) {
-    await until(`${url} is ready`, async () => (await fetch(`${url}/readyz`).catch(() => undefined))?.ok);
-  }
-  return { nodes, stop };
+  for (const { url } of nodes) await isReady(url);
+  return { nodes, url: nodes[0]!.url, stop };
 }
 
-/** Starts a single node with these users, the first of whom may do everything. Without users, it has no flags but its addresses. */
-export async function startSingleNode(
-  program: string,
-  users: { username: string; password: string; perms: string[] }[],
-  hasLogArchive = false,
-): Promise<{ url: string; stop: () => Promise<void> }> {
-  const directory = mkdtempSync(join(tmpdir(), 'rqlite-console-'));
-  const [file, log] = [join(directory, 'users.json'), openSync(join(directory, 'log'), 'w')];
-  writeFileSync(file, JSON.stringify(users));
-  const [http, raft] = [await freeAddress(), await freeAddress()];
-  const flags = ['-http-addr', http, '-raft-addr', raft, ...(users.length ? ['-auth', file] : []), join(directory, 'data')];
-  if (hasLogArchive) {
-    const settings = join(directory, 'backup.json');
-    writeFileSync(settings, JSON.stringify({ type: 'file', history: {}, sub: { dir: join(directory, 'store'), name: 'db.gz' } }));
-    flags.unshift('-auto-backup', settings);
-  }
-  const node = spawn(program, flags, { stdio: ['ignore', log, log] });
-  process.on('exit', () => node.kill('SIGKILL'));
-  const stop = async () => {
-    await kill(node);
-    rmSync(directory, { recursive: true });
-  };
-  const { username, password } = users[0] ?? {};
-  const headers = { Authorization: `Basic ${btoa(`${username}:${password}`)}` };
-  const url = `http://${http}`;
-  await until(`${url} is ready`, async () => (await fetch(`${url}/readyz`, { headers }).catch(() => undefined))?.ok);
-  return { url, stop };
+const running = new Set<Node>();
+process.on('exit', () => running.forEach((node) => node.process.kill('SIGKILL')));
+
+export function authorization(user?: User): Record<string, string> {
+  return user ? { Authorization: `Basic ${btoa(`${user.username}:${user.password}`)}` } : {};
 }
 
 /** Ends a process at once, as a power failure would. */

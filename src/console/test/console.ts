@@ -7,12 +7,16 @@ import assert from 'node:assert/strict';
 import { readFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { browse } from './browse.ts';
-import { launch } from './browser.ts';
+import { launch, stepsOn } from './browser.ts';
 import { execute, kill, start } from './cluster.ts';
 import { health } from './health.ts';
+import { look } from './look.ts';
 
 const [program, pictures] = process.argv.slice(2);
-const { nodes, stop } = await start(program!);
+const { nodes, stop } = await start(program!, {
+  ids: ['n1', 'n2', 'n3'],
+  backups: (dir) => ({ version: 1, type: 'file', interval: '2s', history: { every: '1s' }, sub: { dir, name: 'shop.sqlite.gz' } }),
+});
 const browser = await launch();
 await execute(
   nodes[0]!.url,
@@ -37,16 +41,7 @@ page.on('request', (request) => requests.push(request.url()));
 page.on('pageerror', (error) => errors.push(error.message));
 page.on('dialog', (dialog) => dialog.accept());
 
-/** Does a part of the visit. Each part goes on where the one before it has ended. */
-async function step(name: string, visit: () => Promise<void>): Promise<void> {
-  try {
-    await visit();
-  } catch (error) {
-    console.error(`FAILED: ${name}\n\nThe page:\n${await page.locator('body').innerText()}\n`);
-    throw error;
-  }
-  console.log(`ok: ${name}`);
-}
+const step = stepsOn(page);
 
 /** Opens a page by its link. */
 async function open(name: string): Promise<void> {
@@ -69,14 +64,14 @@ await step('the cluster page shows the leader', async () => {
   await page.getByText(`${leader.id} is the leader. 3 of 3 voters are reachable.`).waitFor();
   assert.equal(await page.getByRole('row').filter({ hasText: 'Follower' }).count(), 2);
   await page.getByText('Nothing has failed.').waitFor();
-  await page.getByText(/^\d+m?s ago$/).first().waitFor();
+  await page.getByText(/^The backups were last checked \d+ \w+ ago/).waitFor();
 });
 
 await step('a problem that all nodes report is listed once', async () => {
   const json = { ready: true, problems: [{ kind: 'disk_low', severity: 'warning', text: 'the disk fills up' }] };
   await page.route(/key=health/, (route) => route.fulfill({ json }));
   await page.reload();
-  await page.getByText(/^from n\d, n\d, n\d$/).waitFor();
+  await page.getByText(/^Nodes n\d, n\d, and n\d report this as a warning\.$/).waitFor();
   assert.equal(await page.getByText('The disk fills up.').count(), 1);
   await page.unroute(/key=health/);
 });
@@ -127,7 +122,7 @@ await step('a plan is a tree', async () => {
   await page.getByRole('button', { name: 'Plan' }).click();
   await page.getByText('SEARCH orders USING INDEX orders_by_customer').waitFor();
   await page.getByTitle('Full table scan').waitFor();
-  await picture('query');
+  await look(page, 'query-plan');
 });
 
 await step('the schema shows the rows and the definition of a table', async () => {
@@ -161,7 +156,7 @@ await step('deleted orders are back within two minutes, and nothing that others 
   await mistake.getByText(`${before[1]} rows changed`).waitFor();
   await mistake.getByText('from 127.0.0.1').waitFor();
   await page.getByText('INSERT INTO orders').first().waitFor({ state: 'detached' });
-  await picture('writes');
+  await look(page, 'writes');
   await mistake.getByRole('link', { name: 'Undo' }).click();
   await page.getByText(`${before[1]} rows will come back.`).waitFor();
   await picture('comparison');
@@ -224,11 +219,11 @@ await step('a killed leader is replaced', async () => {
   await page.getByText(/is the leader\. 2 of 3 voters are reachable\. If one more fails, the quorum is lost\./).waitFor();
   await page.getByRole('row').filter({ hasText: leader.id }).getByText('Unreachable').waitFor();
   const attention = page.getByRole('region', { name: 'What needs attention' });
-  const problems = attention.getByRole('listitem').filter({ hasText: /^(Error|Warning) from/ });
+  const problems = attention.getByRole('listitem').filter({ hasText: /reports? this as (an error|a warning)/ });
   await problems.filter({ hasText: `node ${leader.id} ` }).getByRole('link', { name: 'What to do' }).first().waitFor();
   await attention.getByText(`The health of ${leader.id} is unknown`).waitFor();
   assert.equal(await page.getByText('Nothing has failed').count(), 0);
-  await picture('failure');
+  await look(page, 'failure');
 });
 
 await step('a backup can be restored', async () => {
@@ -241,7 +236,7 @@ await step('a backup can be restored', async () => {
   await execute(follower.url, 'DELETE FROM orders');
 
   await page.locator('input[type=file]').setInputFiles({ name: 'shop.sqlite', mimeType: '', buffer: backup });
-  await picture('backup');
+  await look(page, 'backup-file');
   await page.getByRole('button', { name: 'Compare, then restore' }).click();
   await page.getByText(`${count.toLocaleString('en')} rows will come back.`).waitFor();
   await page.getByRole('checkbox', { name: 'orders' }).check();
@@ -268,7 +263,7 @@ await step('a table is imported as its report says', async () => {
   await page.getByRole('combobox', { name: /^Dates/ }).selectOption('Day first');
   await page.getByText('price: the comma is decimal').waitFor();
   await page.getByText('left out: 2 lines above the names').waitFor();
-  await picture('import');
+  await look(page, 'import-preview');
   await page.getByRole('button', { name: 'Import 2 rows' }).click();
   await page.getByText('Done. Imported 2 rows into products.').waitFor();
   await open('Query');
@@ -293,14 +288,14 @@ await step('the status of each node can be seen', async () => {
   const other = nodes.find((node) => node !== leader && node !== follower)!;
   await page.getByRole('combobox', { name: /^Node/ }).selectOption(other.id);
   const { release } = await (await fetch(`${other.url}/status?key=build`)).json();
-  const summary = page.getByLabel('Summary');
+  const summary = page.getByRole('region', { name: 'At a glance' });
   await summary.getByText(other.id, { exact: true }).waitFor();
   await summary.getByText(`${release}, with the API of rqlite 10`).waitFor();
   await summary.locator('dt:text("Free disk space") + dd').getByText(/B$/).waitFor();
   await page.getByRole('searchbox', { name: 'Find a name or a value' }).fill('node_id');
   await page.locator('details').getByText(other.id, { exact: true }).first().waitFor();
   assert.equal(await page.getByText('compile_options').count(), 0);
-  await picture('status');
+  await look(page, 'status-search');
   await page.getByText('As JSON').click();
   await page.getByText(`"node_id": "${other.id}"`).first().waitFor();
 });
@@ -313,7 +308,6 @@ await step('a phone shows every page without scrolling sideways', async () => {
     const width = await page.evaluate(() => document.documentElement.scrollWidth);
     assert.equal(width, 360, name);
   }
-  await picture('phone');
   await open('Browse');
   await page.getByRole('navigation', { name: 'Tables' }).getByRole('link', { name: 'orders' }).click();
   await page.getByText(/^1–100 of/).waitFor();

@@ -1,10 +1,10 @@
 /** Checks how the first page shows the health of a node that has no flags. `console.ts` calls this. */
 import assert from 'node:assert/strict';
 import type { Visit } from './browser.ts';
-import { startSingleNode } from './cluster.ts';
+import { start } from './cluster.ts';
 
 export async function health(program: string, { page, step }: Visit): Promise<void> {
-  const { url, stop } = await startSingleNode(program, []);
+  const { url, stop } = await start(program, {});
   const attention = page.getByRole('region', { name: 'What needs attention' });
 
   await step('a node without backups gives advice, whose link reaches its section', async () => {
@@ -35,7 +35,8 @@ export async function health(program: string, { page, step }: Visit): Promise<vo
     const problem = (severity: string) => ({ kind: severity, severity, text: 'something is wrong' });
     await openWith({ ready: false, problems: ['advice', 'warning', 'error'].map(problem) });
     await page.getByRole('cell', { name: 'Not ready' }).waitFor();
-    assert.deepEqual(await attention.locator('b').allTextContents(), ['Error', 'Warning', 'Advice']);
+    const severities = (await attention.locator('small').allTextContents()).map((text) => /reports this as (.*)\.$/.exec(text)?.[1]);
+    assert.deepEqual(severities, ['an error', 'a warning', 'advice']);
     assert.equal(await page.getByText('Nothing has failed').count(), 0);
   });
   await page.goto('about:blank');

@@ -9,15 +9,17 @@ import { once } from 'node:events';
 import { createServer } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { launch } from './browser.ts';
-import { startSingleNode } from './cluster.ts';
+import { start } from './cluster.ts';
 
 const [program] = process.argv.slice(2);
 const password = { username: 'admin', password: 'geheim' };
 const reader = { username: 'reader', password: 'lesen' };
-const node = await startSingleNode(program!, [
-  { ...password, perms: ['all'] },
-  { ...reader, perms: ['query', 'status', 'ui'] },
-]);
+const node = await start(program!, {
+  users: [
+    { ...password, perms: ['all'] },
+    { ...reader, perms: ['query', 'status', 'ui'] },
+  ],
+});
 
 /** A page with a form for each type that a form can have. Each would create a table. */
 const forms = ['text/plain', 'multipart/form-data', 'application/x-www-form-urlencoded'].map((type, at) => {
@@ -83,6 +85,10 @@ await other.getByText('your user also needs the permission').waitFor();
 await other.getByRole('navigation', { name: 'Pages' }).getByRole('link', { name: 'Query' }).click();
 await other.getByRole('button', { name: 'Run' }).waitFor();
 assert.equal(await other.getByText('Recovery point').count(), 0);
+await other.goto(`${node.url}/console/#/backup?time=${new Date().toISOString()}`);
+await other.getByRole('list', { name: 'The writes around it' }).getByText('CREATE TABLE own(v)').waitFor();
+await other.getByText('To look at this state, your user needs the permission history.').waitFor();
+assert.equal(await other.getByRole('main').getByRole('link').count(), 0);
 // The first request is sent without a password.
 assert.deepEqual(refused.filter((url) => !url.endsWith('/console/')), []);
 console.log('ok: users are only offered what they may do');

@@ -4,25 +4,18 @@
  * Usage: node undo.ts PROGRAM, where PROGRAM is rqlited.
  */
 import assert from 'node:assert/strict';
-import { launch } from './browser.ts';
-import { execute, startSingleNode } from './cluster.ts';
+import { launch, stepsOn } from './browser.ts';
+import { execute, start } from './cluster.ts';
+import { look } from './look.ts';
 
-const { url, stop } = await startSingleNode(process.argv[2]!, []);
+const { url, stop } = await start(process.argv[2]!, {});
 const browser = await launch();
 const page = await (await browser.newContext({ timezoneId: 'Asia/Kolkata' })).newPage();
 page.setDefaultTimeout(60_000);
 const errors: string[] = [];
 page.on('pageerror', (error) => errors.push(error.message));
 
-async function step(name: string, visit: () => Promise<void>): Promise<void> {
-  try {
-    await visit();
-  } catch (error) {
-    console.error(`FAILED: ${name}\n\nThe page:\n${await page.locator('body').innerText()}\n`);
-    throw error;
-  }
-  console.log(`ok: ${name}`);
-}
+const step = stepsOn(page);
 
 async function value(sql: string): Promise<unknown> {
   const { results } = await (await fetch(`${url}/db/query?${new URLSearchParams({ q: sql })}`)).json();
@@ -35,22 +28,14 @@ async function choose(text: string): Promise<void> {
   await page.getByRole('listitem').filter({ hasText: text }).first().getByRole('link', { name: 'Undo …' }).click();
 }
 
-/** Saves pictures at a desktop's width and at a phone's, if `PICTURES` names a directory. The page must fit both. */
-async function look(name: string): Promise<void> {
-  for (const width of [390, 1280]) {
-    await page.setViewportSize({ width, height: 800 });
-    assert.ok(await page.evaluate(() => document.documentElement.scrollWidth <= innerWidth), `${name} is wider than ${width}`);
-    if (process.env.PICTURES) await page.screenshot({ path: `${process.env.PICTURES}/${name}-${width}.png`, fullPage: true });
-  }
-}
-
 const NAMES = "SELECT group_concat(name, ' ' ORDER BY id) FROM users";
 await execute(url, 'CREATE TABLE users(id INTEGER PRIMARY KEY, name, email NOT NULL)', "INSERT INTO users VALUES(1, 'Ada', 'a@x'), (2, 'Bo', 'b@x')");
 
 await step('the first page says how far back one can go, and a dropped column comes back', async () => {
   await execute(url, 'ALTER TABLE users DROP COLUMN email');
   await page.goto(`${url}/console/`);
-  await page.getByText('query the past back to the start of the cluster').getByRole('link', { name: 'undo writes' }).click();
+  await page.getByText(/^You can go back \d+ \w+ with what this node's own disk has/).waitFor();
+  await page.getByRole('link', { name: 'Recent writes' }).click();
   await page.getByRole('listitem').filter({ hasText: 'DROP COLUMN' }).getByRole('link', { name: 'Undo …' }).click();
   await page.getByRole('button', { name: 'Undo the write' }).click();
   await page.getByRole('heading', { name: 'Done', exact: true }).waitFor();
@@ -115,12 +100,12 @@ await step('wrong prices are undone at the first try, while the shop sells ten p
   await execute(url, 'UPDATE products SET price = 5 WHERE id = 7');
   await page.getByRole('link', { name: 'Undo …' }).click();
   await page.getByText('39 rows will change back').waitFor();
-  await look('prices-compared');
+  await look(page, 'prices-compared');
   await execute(url, 'UPDATE products SET price = 5 WHERE id = 8');
   await page.getByRole('checkbox', { name: 'Leave this row as it is' }).check();
   await page.getByRole('button', { name: 'Undo the write' }).click();
   await page.getByText("38 rows changed back. 2 rows couldn't go back.").waitFor();
-  await look('prices-undone');
+  await look(page, 'prices-undone');
   clearInterval(shop);
   await Promise.all(sales);
   assert.equal(await value('SELECT sum(price = 100 + id) FROM products'), 38);
@@ -153,7 +138,7 @@ await step("a time is read as it is typed, in the browser's zone", async () => {
 });
 
 await step('a state gets a name, and is restored by it', async () => {
-  const other = await startSingleNode(process.argv[2]!, [], true);
+  const other = await start(process.argv[2]!, { backups: (dir) => ({ type: 'file', history: {}, sub: { dir, name: 'db.gz' } }) });
   await execute(other.url, 'CREATE TABLE t AS SELECT 7 AS a');
   await page.goto(`${other.url}/console/#/backup`);
   for (const [name, answer] of [['10m', 'A name begins with a letter'], ['before-v2', 'The store has the present state as before-v2']]) {
@@ -162,7 +147,7 @@ await step('a state gets a name, and is restored by it', async () => {
     await page.getByText(answer!).waitFor();
   }
   await page.getByRole('link', { name: 'Look at it' }).waitFor();
-  await look('names');
+  await look(page, 'names');
   await execute(other.url, 'DROP TABLE t');
   await page.getByRole('link', { name: 'Restore …', exact: true }).click();
   await page.getByText('before-v2').first().waitFor();

@@ -3,7 +3,7 @@ import { readCatalog } from '../catalog';
 import { DatabasePage } from '../database-page';
 import { useLoaded } from '../hooks';
 import { go, type Route } from '../route';
-import { TableList } from '../tables';
+import { NoTables, TableList } from '../tables';
 import { Rows } from './rows';
 import { browseUrl, viewOf } from './view';
 
@@ -29,6 +29,7 @@ export function Browse({ route, mayTimeTravel }: { route: Route; mayTimeTravel: 
     >
       <div class="split">
         <TableList polled={catalog} point={point} current={table} />
+        {table === undefined && catalog.value && <NoTables />}
         {table !== undefined && catalog.value && (
           // The key resets the component when the table or the recovery point changes. Otherwise the old rows would be
           // shown as if they belonged to the new table or point.

@@ -6,6 +6,7 @@ import { countRows, measureSize } from '../measure';
 import { schemaUrl } from '../recovery-point';
 import { go } from '../route';
 import { StaleWarning } from '../tables';
+import { Loading, Notice } from '../ui';
 import { FilterBar } from './filter-bar';
 import { Grid } from './grid';
 import { countStatement, readPage } from './page';
@@ -69,9 +70,10 @@ export function Rows({ view, entry }: { view: View; entry?: TableEntry }) {
           />
         </>
       )}
-      {error && <p class="bad" role="alert">{error}</p>}
-      {!error && count.error && <p class="bad">The rows can't be counted: {count.error}</p>}
-      {!error && size.error && <p class="bad">The table can't be measured: {size.error}</p>}
+      {error && <Notice tone="bad">{error}</Notice>}
+      {!error && count.error && <Notice tone="bad">The rows can't be counted: {count.error}</Notice>}
+      {!error && size.error && <Notice tone="bad">The table can't be measured: {size.error}</Notice>}
+      {!page.latest && !error && <Loading>Reading the rows …</Loading>}
       {structure && page.latest && !error && <Grid view={view} structure={structure} rows={page.latest.rows} />}
     </article>
   );

@@ -1,0 +1,40 @@
+import { CloudUpload } from 'lucide-preact';
+import type { JSX } from 'preact';
+import { get, type Status } from '../api';
+import { bytes, clock, sentence } from '../format';
+import { usePolled, useTask } from '../hooks';
+import type { Member } from '../members';
+
+type Upload = NonNullable<Status['auto_backups']>['upload'];
+
+/** Makes a full backup, and shows the progress of any that is running. */
+export function BackUpNow({ leader, onDone }: { leader?: Member; onDone: () => void }): JSX.Element {
+  const [task, start] = useTask<number>();
+  const fetchUpload = async (): Promise<Upload> => {
+    if (!task.isRunning || !leader) return undefined;
+    return (await get<Status['auto_backups']>(`status?key=auto_backups&node=${encodeURIComponent(leader.id)}`))?.upload;
+  };
+  const polled = usePolled(fetchUpload, task.isRunning ? 0.5 : 3600, `${task.isRunning}`);
+  const upload = task.isRunning ? polled.value : task.value ? undefined : leader?.status?.auto_backups?.upload;
+  const backUp = async (): Promise<number> => {
+    await get('auto-backup?full', { method: 'POST' }).finally(onDone);
+    return Date.now();
+  };
+  return (
+    <div class="back-up-now">
+      <span role="status" class={task.error && 'bad'}>
+        {(task.isRunning || upload) && (
+          <>
+            <progress aria-label="Progress of the backup" {...(!!upload?.total_bytes && { value: upload.bytes, max: upload.total_bytes })} />{' '}
+            {upload?.total_bytes ? `${bytes(upload.bytes)} of ${bytes(upload.total_bytes)}` : 'Backing up …'}
+          </>
+        )}
+        {task.value && `The store has a full backup, as of ${clock(task.value)}.`}
+        {task.error && sentence(task.error)}
+      </span>
+      <button type="button" class="main" aria-disabled={task.isRunning} onClick={() => task.isRunning || start(backUp)}>
+        <CloudUpload /> Back up now
+      </button>
+    </div>
+  );
+}

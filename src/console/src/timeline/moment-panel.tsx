@@ -1,0 +1,138 @@
+import { Bookmark, Download, GitCompareArrows, SquareTerminal, Table2, Undo2, X } from 'lucide-preact';
+import type { JSX } from 'preact';
+import { useState } from 'preact/hooks';
+import { type Backups, isRestorable, type Store } from '../backup/backups';
+import { NameForm } from '../backup/named-points';
+import { browseUrl } from '../browse/view';
+import { dayAndClock, lengthOfTime, sentence } from '../format';
+import { useLoaded } from '../hooks';
+import type { Permissions } from '../permissions';
+import { type RecoveryPoint, restoreUrl } from '../recovery-point';
+import { Loading, Notice } from '../ui';
+import { target, type Write } from '../writes';
+import { fetchAround } from './log';
+import type { Moment } from './moment';
+import { WritesAround } from './writes-around';
+
+interface Props {
+  backups: Backups;
+  moment: Moment;
+  permissions: Permissions;
+  onChoose: (moment?: Moment) => void;
+  onQuery: (point: RecoveryPoint) => void;
+  onUndo: (write: Write) => void;
+  onNamed: () => void;
+}
+
+/** Offers what can be done with the chosen moment, beside the writes around it. */
+export function MomentPanel({ backups, moment, permissions: { may, lacks }, onChoose, onQuery, onUndo, onNamed }: Props): JSX.Element {
+  const now = Date.parse(backups.now);
+  const [isNaming, setNaming] = useState(false);
+  const around = useLoaded(may('query') ? ({ signal }) => fetchAround(moment, now, signal) : undefined, [moment]);
+  const isLoading = may('query') && !around.value && !around.error;
+  const write = around.value?.after?.find(({ index }) => index === moment.write);
+  const time = new Date(moment.time).toISOString();
+  const point = pointAt(backups, moment, write);
+  const undo = write && target(write);
+  const isNamed = backups.store?.points?.some(({ name }) => name === moment.at);
+  const title = moment.write ? 'Right before the write on' : isNamed ? `${moment.at}, from` : moment.at ? 'The kept state of' : 'The database on';
+  const isPending = isLoading && !!moment.write;
+  return (
+    <section class="moment" aria-label="The chosen moment">
+      <div>
+        <header>
+          <h3>
+            <small>{title}</small> <time dateTime={time}>{dayAndClock(moment.time)}</time>{' '}
+            {moment.time <= now && <small>{lengthOfTime((now - moment.time) / 1000)} ago</small>}
+          </h3>
+          <button type="button" class="icon" aria-label="Close this moment" onClick={() => onChoose()}>
+            <X />
+          </button>
+        </header>
+        {isPending && <Loading>Looking for the write …</Loading>}
+        {!isPending && !point && <Notice tone="warning">{whyNot(backups, moment)}</Notice>}
+        {!isPending && point && (
+          <div class="actions">
+            {undo && may('timeTravel') && (
+              <a class="button main" href={restoreUrl(undo)} onClick={() => onUndo(write)}>
+                <Undo2 /> {may('restore') ? 'Undo this write …' : 'Preview the undo'}
+              </a>
+            )}
+            {may('timeTravel') && (
+              <>
+                <a class="button" href={restoreUrl({ at: point.at })}>
+                  <GitCompareArrows /> {may('restore') ? 'Compare, roll back …' : 'Compare with now'}
+                </a>
+                <a class="button" href={browseUrl({ table: write?.tables?.[0] ?? '', point })}>
+                  <Table2 /> Browse as it was
+                </a>
+                <button type="button" onClick={() => onQuery(point)}>
+                  <SquareTerminal /> Query as it was
+                </button>
+              </>
+            )}
+            {may('downloadPast') && (
+              <a class="button" href={`../db/backup?${new URLSearchParams({ at: point.at })}`} download={`backup-${time.replace(/[-:]|\.\d+/g, '')}.sqlite`}>
+                <Download /> Download it
+              </a>
+            )}
+            {may('backUp') && backups.store?.has_archive && !isNamed && (
+              <button type="button" aria-expanded={isNaming} onClick={() => setNaming(!isNaming)}>
+                <Bookmark /> Name it …
+              </button>
+            )}
+          </div>
+        )}
+        {point && isNaming && !isNamed && backups.store && <Naming store={backups.store} moment={moment} onDone={onNamed} />}
+        {point && lacks('restore') && (
+          <Notice tone="neutral">
+            {lacks('timeTravel') ? `To look at this state, your user needs ${lacks('timeTravel')}. ` : ''}
+            To bring rows back, your user needs {lacks('restore')}.
+          </Notice>
+        )}
+      </div>
+      <div>
+        {isLoading && <Loading>Reading the writes around it …</Loading>}
+        {around.error && <Notice tone="bad">{sentence(around.error)}</Notice>}
+        {around.value && <WritesAround around={around.value} moment={moment} chosen={write} onChoose={onChoose} />}
+      </div>
+    </section>
+  );
+}
+
+/** Offers a name for the last base backup up to a moment. The store can't keep any other past state for ever. */
+function Naming({ store, moment, onDone }: { store: Store; moment: Moment; onDone: () => void }): JSX.Element {
+  const last = moment.write ? moment.time - 1 : moment.time;
+  const base = [...store.kept, ...store.base_backups].findLast(({ time }) => Date.parse(time) <= last);
+  if (!base) return <Notice tone="neutral">Only a base backup can get a name, and there is none before this moment.</Notice>;
+  const time = Date.parse(base.time);
+  return (
+    <>
+      {time < moment.time && (
+        <p class="hint">
+          Only a base backup can get a name. The last one before this moment is from <b>{dayAndClock(time)}</b>, which is{' '}
+          {lengthOfTime((moment.time - time) / 1000, Math.ceil)} earlier. To keep exactly this moment, download it.
+        </p>
+      )}
+      <NameForm key={base.at} at={base.at} onDone={onDone} />
+    </>
+  );
+}
+
+/** Returns the recovery point of a moment, unless that is known to be out of reach. */
+function pointAt(backups: Backups, moment: Moment, write?: Write): RecoveryPoint | undefined {
+  const time = new Date(moment.time).toISOString();
+  if (moment.at) return { at: moment.at, time };
+  if (write?.before) return { at: write.before, time: write.time, isBefore: true };
+  // The state at the time of a write includes that write.
+  const last = moment.write ? moment.time - 1 : moment.time;
+  return isRestorable(backups, last) === false ? undefined : { at: new Date(last).toISOString(), time, isBefore: !!moment.write };
+}
+
+function whyNot({ now, store }: Backups, { time }: Moment): string {
+  if (time > Date.parse(now)) return 'This moment is after the end of the timeline. Refresh it, or choose an earlier one.';
+  if (store?.gaps.some(({ from, to }) => Date.parse(from) <= time && time <= Date.parse(to))) {
+    return "This moment can't be restored, because it lies in a gap of the log archive. Choose one beside the gap.";
+  }
+  return "This moment can't be restored. Choose one on the green band, a kept state or a named point.";
+}

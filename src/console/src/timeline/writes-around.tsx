@@ -1,0 +1,41 @@
+import type { JSX } from 'preact';
+import { clock, day, dayAndClock, plural } from '../format';
+import { summary, type Write } from '../writes';
+import type { Around } from './log';
+import type { Moment } from './moment';
+
+interface Props {
+  around: Around;
+  moment: Moment;
+  /** The write right before which the moment lies. */
+  chosen?: Write;
+  onChoose: (moment: Moment) => void;
+}
+
+/** Lists the writes before and after a moment. A click chooses the moment right before one of them. */
+export function WritesAround({ around: { before, after }, moment, chosen, onChoose }: Props): JSX.Element {
+  const item = (write: Write): JSX.Element => {
+    const { index, rows_changed: rows, rows_deleted: deleted } = write;
+    const time = Date.parse(write.time);
+    return (
+      <li key={`${index} ${time}`}>
+        <button type="button" aria-pressed={write === chosen} onClick={() => onChoose({ time, write: index })}>
+          <time dateTime={write.time} title={dayAndClock(time, 'millisecond')}>
+            {(day(time) === day(moment.time) ? clock : dayAndClock)(time)}
+          </time>
+          <code>{summary(write)}</code>
+          {rows !== undefined && <span class={deleted ? 'bad' : ''}>{deleted === rows && rows ? `−${plural(rows, 'row')}` : plural(rows, 'row')}</span>}
+        </button>
+      </li>
+    );
+  };
+  return (
+    <ol class="around" aria-label="The writes around it, the oldest first">
+      {!before.length && <li class="none">No earlier write was found.</li>}
+      {before.map(item)}
+      <li class="here">The chosen moment</li>
+      {after?.map(item)}
+      {!after?.length && <li class="none">{after ? 'Nothing was written since.' : "The next writes couldn't be found."}</li>}
+    </ol>
+  );
+}
