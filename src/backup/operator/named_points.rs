@@ -1,6 +1,7 @@
-//! Implements `/recovery-points`: gives the present state a name, and lists and removes such names.
+//! Implements `/recovery-points`: gives a state a name, and lists and removes such names.
 //! [`crate::archive::names`] stores them.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
@@ -8,12 +9,15 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::on_demand::DEPOSED;
 use crate::access::unpack;
 use crate::archive::names::{NamedPoint, Names};
+use crate::archive::restoring::recovery_point::RecoveryPoint;
 use crate::archive::timelines;
 use crate::archive::writing::archiver::Archiver;
 use crate::full::memory::AutoBackups;
 use crate::leader::publisher_status::QUORUM_TIMEOUT;
+use crate::past::ancestry::Ancestry;
 use crate::past::time_travel::PITR_OFF;
 use rqlite_base::go::time::rfc3339;
+use rqlite_objects::Bucket;
 
 /// Pause before asking for the base backup again. It avoids a busy loop: after a failed base backup, rounds succeed
 /// immediately for a while, without retrying it.
@@ -21,6 +25,9 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 const OTHER_CLUSTER: &str = "another cluster uses the same settings, or has done so in the last five minutes. If it has stopped, ask \
                              again after that time";
+
+const NO_BASE: &str = "at: a state of the past can be named only if it has a base backup of its own. GET /backups lists \
+                       these under base_backups and kept";
 
 /// Why a request about names has failed. The messages are written for the client.
 #[derive(Debug, thiserror::Error)]
@@ -43,9 +50,14 @@ fn unavailable(why: impl ToString) -> Error {
 }
 
 impl AutoBackups {
-    /// Gives the present state this `name`. Returns when the object store has the name, and a base backup with every
-    /// write that was acknowledged before the call. Only the leader may call this.
-    pub async fn name_present_state(&self, name: &str, deadline: Instant) -> Result<NamedPoint, Error> {
+    /// Gives this `name` to the base backup `at` a recovery point, or else to one with every write that was
+    /// acknowledged before the call. Returns when the object store has both. Only the leader may call this.
+    pub async fn give_name(
+        &self,
+        name: &str,
+        at: Option<&RecoveryPoint>,
+        deadline: Instant,
+    ) -> Result<NamedPoint, Error> {
         if let Some(existing) = self.find_name(name).await? {
             return Err(taken(&existing));
         }
@@ -58,10 +70,16 @@ impl AutoBackups {
         if progress.changed == 0 {
             return Err(Error::Refused("nothing has been written yet, so there is no state to name".into()));
         }
+        let stored = async {
+            match at {
+                Some(at) => self.find_base(archiver, name, at).await,
+                None => self.store_base(archiver, name, progress.changed, deadline).await,
+            }
+        };
         let point = tokio::select! {
             biased;
             () = self.until_deposed() => return Err(unavailable(DEPOSED)),
-            stored = timeout_at(deadline, self.store_base(archiver, name, progress.changed, deadline)) => stored.map_err(|_| {
+            stored = timeout_at(deadline, Box::pin(stored)) => stored.map_err(|_| {
                 let why = archiver.failure().unwrap_or("its base backup is still being uploaded".into());
                 unavailable(format!("no name was given, because the store doesn't have the state yet: {why}"))
             })??,
@@ -77,6 +95,21 @@ impl AutoBackups {
         }
         tracing::info!("the recovery point {}/{} is now named {name}", point.timeline, point.index);
         Ok(point)
+    }
+
+    /// Returns the base backup `at` a recovery point of this cluster's past, as a point with this `name`.
+    async fn find_base(&self, archiver: &Archiver, name: &str, at: &RecoveryPoint) -> Result<NamedPoint, Error> {
+        let RecoveryPoint::Entry { timeline, index } = at else { return Err(Error::Refused(NO_BASE.into())) };
+        let bucket: Arc<dyn Bucket> = self.bucket().map_err(unavailable)?.into();
+        let ancestry = Ancestry::outline(&*bucket, archiver).await?;
+        let own = ancestry.ancestors.iter().filter(|own| own.range.timeline.name == *timeline && own.shares(*index));
+        let mut roots = own.flat_map(|own| own.range.timeline.roots());
+        let root = roots.find(|root| root.index == *index && timelines::is_paged(&root.object.name));
+        let point = NamedPoint::new(name, &root.ok_or(Error::Refused(NO_BASE.into()))?.object.name, *index);
+        match point.loss(&bucket, &timelines::root(&self.location)).await? {
+            Some(loss) => Err(Error::Refused(format!("no name was given, because this state is lost: {loss}"))),
+            None => Ok(point),
+        }
     }
 
     /// Waits until the object store has a whole base backup with the change at the index `changed`, and returns it as a

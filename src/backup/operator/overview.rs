@@ -36,7 +36,8 @@ pub struct Overview {
     pub ranges: Vec<Extent>,
     /// The periods in which the search for gaps has found a lost or damaged object.
     pub gaps: Vec<Extent>,
-    /// The base backups that are kept without their log, each with the name of its timeline.
+    /// The base backups that have their log, and those that are kept without it, each with the name of its timeline.
+    pub base_backups: Vec<(String, DatedEntry)>,
     pub kept: Vec<(String, DatedEntry)>,
     pub points: Vec<NamedPoint>,
     /// When the clusters that this one descends from were recovered.
@@ -95,6 +96,9 @@ impl AutoBackups {
         let mut overview = Overview::default();
         for ancestor in ancestry.ancestors.iter().rev() {
             let Range { timeline, first, base, .. } = &ancestor.range;
+            let mut bases = bases(bucket, timeline).await?;
+            bases.retain(|base| ancestor.shares(base.index));
+            overview.base_backups.extend(bases.iter().map(|base| (timeline.name.clone(), *base)));
             let kept = timeline.kept_points().filter(|(_, kept)| ancestor.shares(kept.index));
             overview.kept.extend(kept.map(|(_, kept)| (timeline.name.clone(), kept)));
             let restored_ms = base.times().restored_ms;
@@ -103,9 +107,9 @@ impl AutoBackups {
             if timeline.name == self.store.log().applied_end().timeline {
                 let saved_until = self.world.clock.now().saturating_sub(self.age_of_unsaved_writes());
                 let end = DatedEntry { index: self.store.archive().archived_index(), time: saved_until };
-                overview.add(whole(end), &bases(bucket, timeline).await?, &self.recorded_gaps(timeline));
+                overview.add(whole(end), &bases, &self.recorded_gaps(timeline));
             } else {
-                overview.ranges.push(whole(end_of(bucket, ancestor).await?));
+                overview.ranges.push(whole(end_of(bucket, ancestor, bases.last().copied()).await?));
             }
         }
         Ok(overview)
@@ -174,12 +178,11 @@ async fn bases(bucket: &dyn Bucket, timeline: &Timeline) -> Result<Vec<DatedEntr
     Ok(bases)
 }
 
-/// Returns the last state of an ended timeline that its base backups and the first entry of a segment show to belong to
-/// this cluster's past. The true end may be up to one segment later.
-async fn end_of(bucket: &dyn Bucket, ancestor: &Ancestor) -> Result<DatedEntry, Error> {
+/// Returns the last state of an ended timeline that its `last_base` backup or the first entry of a segment shows to
+/// belong to this cluster's past. The true end may be up to one segment later.
+async fn end_of(bucket: &dyn Bucket, ancestor: &Ancestor, last_base: Option<DatedEntry>) -> Result<DatedEntry, Error> {
     let Range { timeline, first, .. } = &ancestor.range;
-    let shared = bases(bucket, timeline).await?.into_iter().rfind(|base| ancestor.shares(base.index));
-    let base = shared.filter(|base| base.index > first.index).unwrap_or(*first);
+    let base = last_base.filter(|base| base.index > first.index).unwrap_or(*first);
     let last = if ancestor.is_recovered { ancestor.last } else { u64::MAX };
     let Some(segment) = timelines::segment_at(&mut timeline.segments(bucket, last), last).await? else {
         return Ok(base);

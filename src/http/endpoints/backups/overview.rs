@@ -101,6 +101,7 @@ fn describe_store(backups: &AutoBackups, overview: &Overview, error: &str, sees_
         "error": error,
         "ranges": Vec::from_iter(overview.ranges.iter().map(range)),
         "gaps": Vec::from_iter(overview.gaps.iter().map(gap)),
+        "base_backups": Vec::from_iter(overview.base_backups.iter().map(|(timeline, entry)| point(timeline, entry))),
         "kept": Vec::from_iter(overview.kept.iter().map(|(timeline, entry)| point(timeline, entry))),
         "points": sees_names.then(|| Vec::from_iter(overview.points.iter().map(describe))),
         "full_backups": Vec::from_iter(overview.full_backups.iter().map(full)),

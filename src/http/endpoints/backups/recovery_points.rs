@@ -1,4 +1,4 @@
-//! `/recovery-points`: lists the named recovery points, names the present state, or removes a name.
+//! `/recovery-points`: lists the named recovery points, names a state, or removes a name.
 
 use std::ops::ControlFlow;
 
@@ -12,6 +12,7 @@ use crate::requests::params::{Forwarding, parameters};
 use crate::responses::error::cause;
 use crate::responses::response;
 use rqlite_backup::archive::names::NamedPoint;
+use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_backup::named_points::Error;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::point_name;
@@ -19,8 +20,10 @@ use rqlite_base::world::panics::spawn_contained;
 
 parameters! {
     pub(crate) struct Naming {
-        /// The name that POST gives to the present state, or that DELETE removes.
+        /// The name that POST gives, or that DELETE removes.
         name: Option<String>,
+        /// With POST: the base backup that gets the name in place of the present state, as `TIMELINE/INDEX`.
+        at: Option<String>,
         forwarding: Forwarding,
     }
 }
@@ -34,6 +37,10 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Naming>) -> Result
         }
         _ => {}
     }
+    if params.at.is_some() && call.method != Method::POST {
+        return Err(Failure::invalid("at: only POST takes it"));
+    }
+    let at = params.at.map(|at| at.parse().map_err(|why| Failure::invalid(format!("at: {why}")))).transpose()?;
     // Removing a name also needs the permission `restore`, because retention will delete a state that has lost its
     // name. An account that only makes backups must not be able to cause that.
     if call.method == Method::DELETE && !call.has_permission(Permission::Restore).await? {
@@ -56,16 +63,20 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Naming>) -> Result
         // Naming runs in a task of its own, so that it continues if the client disconnects. Under live traffic each
         // attempt needs a new base backup, so a client with a short timeout would otherwise never get its name.
         Some(name) => {
-            describe(&spawn_contained(give_name(call, name, deadline)).await.map_err(|_| Failure::Stopping)???)
+            describe(&spawn_contained(give_name(call, name, at, deadline)).await.map_err(|_| Failure::Stopping)???)
         }
     };
     Ok(response::ok(response::JSON, format!("{answer}\n")))
 }
 
-async fn give_name(call: Call, name: String, deadline: Instant) -> Result<NamedPoint, Failure> {
-    let name = &name;
-    let named =
-        with_backups(&call, |backups| async move { Ok(backups.name_present_state(name, deadline).await?) }).await;
+async fn give_name(
+    call: Call,
+    name: String,
+    at: Option<RecoveryPoint>,
+    deadline: Instant,
+) -> Result<NamedPoint, Failure> {
+    let (name, at) = (&name, at.as_ref());
+    let named = with_backups(&call, |backups| async move { Ok(backups.give_name(name, at, deadline).await?) }).await;
     // The failure is logged too, because the client may have disconnected, and then nobody would see it.
     named.inspect_err(|why| tracing::info!("the recovery point {name:?} was not created: {why}"))
 }

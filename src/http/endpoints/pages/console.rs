@@ -16,10 +16,11 @@ use crate::requests::params::{AnyNode, NoParameters};
 use crate::responses::response;
 
 /// Path below `/console/`, Content-Type and content of each file.
-const FILES: [(&str, &str, &[u8]); 4] = [
+const FILES: [(&str, &str, &[u8]); 5] = [
     ("", "text/html; charset=utf-8", include_bytes!("../../../console/dist/index.html")),
     ("console.js", "text/javascript; charset=utf-8", include_bytes!("../../../console/dist/console.js")),
     ("console.css", "text/css; charset=utf-8", include_bytes!("../../../console/dist/console.css")),
+    ("console.woff2", "font/woff2", include_bytes!("../../../console/dist/console.woff2")),
     ("favicon.svg", "image/svg+xml", include_bytes!("../../../console/dist/favicon.svg")),
 ];
 
