@@ -24,7 +24,7 @@ interface Merged extends Problem {
 }
 
 /** Lists the problems that the nodes report for an operator to act on, with links to the remedies. */
-export function Attention({ cluster: { own, members, outsider, standby } }: { cluster: ClusterState }) {
+export function Attention({ cluster: { own, members, outsider, standby } }: { cluster: ClusterState }): JSX.Element {
   const reports: Report[] = outsider ? [{ id: own ?? 'this node', health: outsider }, ...members] : members;
   const problems = merge(reports);
   // Without the id of the node that serves this page, we can't tell whether that node is among the members, and

@@ -85,12 +85,12 @@ function Nodes({ members }: { members: Member[] }): JSX.Element {
 }
 
 /** A node's role or state, with its colour. */
-export function Badge({ text }: { text: string }) {
+export function Badge({ text }: { text: string }): JSX.Element {
   return <span class={`badge ${text.toLowerCase().replace(' ', '-')}`}>{text}</span>;
 }
 
 /** Shows which node is the leader, and how many voters the cluster can still lose. */
-function Quorum({ members, leader }: { members: Member[]; leader?: Member }) {
+function Quorum({ members, leader }: { members: Member[]; leader?: Member }): JSX.Element {
   const voters = members.filter((member) => member.voter);
   const reachableCount = voters.filter((member) => member.reachable).length;
   const spare = reachableCount - Math.floor(voters.length / 2) - 1;
@@ -103,7 +103,7 @@ function Quorum({ members, leader }: { members: Member[]; leader?: Member }) {
 }
 
 /** Says when all nodes last had the same data. */
-function Attestation({ attestation }: { attestation?: Status['store']['attestation'] }) {
+function Attestation({ attestation }: { attestation?: Status['store']['attestation'] }): JSX.Element | null {
   if (!attestation) return null;
   const { different, equal_at, equal_index, inspected_at } = attestation;
   if (different.length || !isKnown(equal_at)) return null;

@@ -1,3 +1,4 @@
+import { SquareTerminal } from 'lucide-preact';
 import { useEffect, useRef, useState } from 'preact/hooks';
 import { query, type Result, run, runAt, type Source } from './api';
 import { type Catalog, readCatalog } from './catalog';
@@ -7,7 +8,7 @@ import { Banner, type RecoveryPoint, PointPicker } from './recovery-point';
 import { ResultView } from './results';
 import { writesAllRows } from './statements';
 import { TableList } from './tables';
-import { Notice, PageHeader } from './ui';
+import { Empty, Notice, PageHeader } from './ui';
 
 /** The outcome of a click on Run. Without a `point`, the results come from the current database. */
 type Outcome = { point?: RecoveryPoint } & ({ statements: string[]; results: Result[] } | { error: string });
@@ -225,6 +226,7 @@ export function Query({ hidden, point, onPoint, mayTimeTravel }: Props) {
               </ul>
             </details>
           )}
+          {!outcome && <Empty icon={SquareTerminal}>{running ? 'The statements are running …' : 'Results appear here. Ctrl+Enter runs the selection, or everything.'}</Empty>}
           <div aria-live="polite" ref={results}>
             {outcome && 'error' in outcome && <Notice tone="bad">{outcome.error}</Notice>}
             {outcome &&

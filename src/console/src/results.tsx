@@ -22,7 +22,7 @@ export function ResultView({ statement, result, hasCompany }: Props) {
   // For any other statement, SQLite reports the row count and rowid of the last statement that changed rows.
   const changesRows = /^(INSERT|REPLACE|UPDATE|DELETE|WITH)\b/i.test(statement);
   return (
-    <section class="result">
+    <section class="card result">
       <header>
         <code title={statement}>{statement}</code>
         {columns && !isPlan && (

@@ -28,6 +28,6 @@ export function launch(): Promise<Browser> {
   const folders = process.env.PATH?.split(delimiter) ?? [];
   const executablePath = folders.map((folder) => join(folder, 'chromium')).find(existsSync);
   if (!executablePath) throw new Error('chromium is not on the PATH');
-  const args = ['--no-proxy-server', '--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1'];
+  const args = ['--disable-gpu', '--no-proxy-server', '--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE localhost, EXCLUDE 127.0.0.1'];
   return chromium.launch({ executablePath, args });
 }

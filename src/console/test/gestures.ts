@@ -43,8 +43,10 @@ export async function gestures(page: Page, url: string, deletion: string): Promi
     await showYear();
     const { x, y, width } = (await slider.boundingBox())!;
     await page.mouse.move(x + width * 0.975, y + 100);
-    for (let turns = 0; turns < 9; turns++) await changes(() => page.mouse.wheel(0, -600));
-    await period.filter({ hasText: ONE_SECOND }).waitFor();
+    for (let turns = 0; !ONE_SECOND.test(await period.innerText()); turns++) {
+      assert.ok(turns < 20, 'the wheel never reaches a second');
+      await changes(() => page.mouse.wheel(0, -600));
+    }
     await changes(async () => {
       await page.mouse.down();
       await page.mouse.move(x + 100, y + 100, { steps: 3 });

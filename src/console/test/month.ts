@@ -1,12 +1,12 @@
 /**
  * Measures what opening the page Backup costs with a month of archive. It takes minutes, so it isn't among the tests.
  *
- * Usage: node month.ts PROGRAM [MINUTES]. PROGRAM is rqlited. The archive has a log segment every MINUTES, by default 10.
+ * Usage: node month.ts PROGRAM [MINUTES]. PROGRAM is rqlited. The archive has a log segment every MINUTES, by default 30.
  */
 import { launch } from './browser.ts';
 import { ADMIN, openShop } from './shop.ts';
 
-const [program, minutes = '10'] = process.argv.slice(2);
+const [program, minutes = '30'] = process.argv.slice(2);
 const shop = await openShop(program!, 30 * 24);
 const { store } = shop;
 for (let days = 30; days > 0; days--) {

@@ -21,10 +21,12 @@ test('a bar that holds a whole period is exact', () => {
 });
 
 test('only a write that is much larger than the usual ones is a landmark', () => {
-  const labels = (period: Period): string[] =>
-    landmarksOf({ now: time(60), recent_from: null, store: null, events: [], changes: { from: null, periods: [period] } }).map(({ label }) => label);
+  const labels = (...periods: Period[]): string[] =>
+    landmarksOf({ now: time(60), recent_from: null, store: null, events: [], changes: { from: null, periods } }).map(({ label }) => label);
   assert.deepEqual(labels(PERIOD), ['5,000 rows deleted']);
-  assert.deepEqual(labels({ ...PERIOD, changed: 401 * 5000 }), []);
+  const purges = [1, 2, 3, 4, 5].map((index): Period => ({ ...PERIOD, largest: null, largest_deletion: { index, time: time(index), rows: 900 } }));
+  assert.deepEqual(labels(...purges), []);
+  assert.deepEqual(labels(...purges, PERIOD), ['5,000 rows deleted']);
 });
 
 test('a zoom keeps its anchor, and ends at a second, at a year and at the present', () => {

@@ -40,14 +40,14 @@ const EVENTS: [hoursAgo: number, happen: () => Promise<unknown>][] = [
   [0, async () => {}],
 ];
 for (const [at, [hoursAgo, happen]] of EVENTS.entries()) {
-  await shop.sell(EVENTS[at - 1]?.[0] ?? 146, hoursAgo, 30);
+  await shop.sell(EVENTS[at - 1]?.[0] ?? 146, hoursAgo, 60);
   await happen();
 }
 
 const browser = await launch();
 const errors: string[] = [];
 async function visit(user: User, options: { hasTouch?: boolean } = {}): Promise<Page> {
-  const context = await browser.newContext({ httpCredentials: user, viewport: { width: 1280, height: 815 }, deviceScaleFactor: pictures ? 2 : 1, ...options });
+  const context = await browser.newContext({ httpCredentials: user, viewport: { width: 1280, height: 824 }, deviceScaleFactor: pictures ? 1.5 : 1, ...options });
   const page = await context.newPage();
   page.setDefaultTimeout(60_000);
   page.on('pageerror', (error) => errors.push(error.message));
@@ -100,7 +100,7 @@ async function bringBack(rows: string): Promise<void> {
   console.log(`    ${rows} rows came back, and the application wrote ${written} meanwhile`);
 }
 
-await step('every node gives the same answer, and opening the page reads no log segment in full', async () => {
+await step('every node gives the same answer, and opening the page asks for neither the log nor a past state', async () => {
   await ask('auto-backup', []);
   const asked: string[] = [];
   page.on('request', (request) => asked.push(request.url()));
@@ -171,7 +171,7 @@ await step('a backup shows its progress, and then is in the list', async () => {
   await page.getByRole('button', { name: 'Back up now' }).click();
   await safety.getByText(/B of [\d.]+ .B/).waitFor();
   release();
-  await page.getByText('The store has a full backup').waitFor();
+  await page.getByText('The backup is complete.').waitFor();
   await list.nth(1).filter({ hasText: newest.split('\n')[1] }).waitFor();
 });
 

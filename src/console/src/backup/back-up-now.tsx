@@ -1,7 +1,7 @@
 import { CloudUpload } from 'lucide-preact';
 import type { JSX } from 'preact';
 import { get, type Status } from '../api';
-import { bytes, clock, sentence } from '../format';
+import { bytes, sentence } from '../format';
 import { usePolled, useTask } from '../hooks';
 import type { Member } from '../members';
 
@@ -9,17 +9,14 @@ type Upload = NonNullable<Status['auto_backups']>['upload'];
 
 /** Makes a full backup, and shows the progress of any that is running. */
 export function BackUpNow({ leader, onDone }: { leader?: Member; onDone: () => void }): JSX.Element {
-  const [task, start] = useTask<number>();
+  const [task, start] = useTask<unknown>();
   const fetchUpload = async (): Promise<Upload> => {
     if (!task.isRunning || !leader) return undefined;
     return (await get<Status['auto_backups']>(`status?key=auto_backups&node=${encodeURIComponent(leader.id)}`))?.upload;
   };
   const polled = usePolled(fetchUpload, task.isRunning ? 0.5 : 3600, `${task.isRunning}`);
   const upload = task.isRunning ? polled.value : task.value ? undefined : leader?.status?.auto_backups?.upload;
-  const backUp = async (): Promise<number> => {
-    await get('auto-backup?full', { method: 'POST' }).finally(onDone);
-    return Date.now();
-  };
+  const backUp = (): Promise<unknown> => get('auto-backup?full', { method: 'POST' }).finally(onDone);
   return (
     <div class="back-up-now">
       <span role="status" class={task.error && 'bad'}>
@@ -29,7 +26,7 @@ export function BackUpNow({ leader, onDone }: { leader?: Member; onDone: () => v
             {upload?.total_bytes ? `${bytes(upload.bytes)} of ${bytes(upload.total_bytes)}` : 'Backing up …'}
           </>
         )}
-        {task.value && `The store has a full backup, as of ${clock(task.value)}.`}
+        {!!task.value && 'The backup is complete.'}
         {task.error && sentence(task.error)}
       </span>
       <button type="button" class="main" aria-disabled={task.isRunning} onClick={() => task.isRunning || start(backUp)}>

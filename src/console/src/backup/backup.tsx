@@ -37,8 +37,11 @@ export function Backup({ route, cluster, permissions, file, onQuery, onUndo }: P
   const backups = cluster && !standby ? known.backups : undefined;
   const store = backups?.store;
   const moment = momentOf(route.parameters);
-  // Back leaves the page, instead of visiting each moment that was chosen.
-  const choose = (moment?: Moment): void => location.replace(momentUrl(moment));
+  const choose = (moment?: Moment): void => {
+    if (moment && backups && moment.time > Date.parse(backups.now)) refresh();
+    // Back leaves the page, instead of visiting each moment that was chosen.
+    location.replace(momentUrl(moment));
+  };
   return (
     <main class="stack">
       <h1 class="unseen">Backup</h1>

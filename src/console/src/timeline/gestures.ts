@@ -22,18 +22,20 @@ export function listen(element: HTMLElement, { onMove, onTap, onHover }: Gesture
   /** The last horizontal position of each pointer that is down. */
   const pointers = new Map<number, number>();
   let isDragging = false;
+  let startY = 0;
 
   on('pointerdown', (event) => {
     if (event.button !== 0) return;
     isDragging = pointers.size > 0;
+    startY = event.clientY;
     pointers.set(event.pointerId, event.clientX);
   });
-  on('pointermove', ({ pointerId, clientX: x, pointerType, buttons }) => {
+  on('pointermove', ({ pointerId, clientX: x, clientY: y, pointerType, buttons }) => {
     // The button was released outside of the element.
     if (!buttons) pointers.delete(pointerId);
     const last = pointers.get(pointerId);
     if (last === undefined) return onHover(pointerType === 'touch' ? undefined : placeOf(x));
-    if (!isDragging && Math.abs(x - last) < DRAG_PIXELS_MIN) return;
+    if (!isDragging && Math.abs(x - last) < Math.max(DRAG_PIXELS_MIN, Math.abs(y - startY))) return;
     isDragging = true;
     element.setPointerCapture(pointerId);
     pointers.set(pointerId, x);
@@ -43,6 +45,8 @@ export function listen(element: HTMLElement, { onMove, onTap, onHover }: Gesture
     const distance = (x: number): number => Math.max(Math.abs(x - other), 4 * DRAG_PIXELS_MIN);
     onMove({ factor: distance(last) / distance(x), anchor: placeOf(other) });
   });
+  // Otherwise Chromium ends a swipe with an invisible fling, and the next tap only stops that.
+  on('touchmove', (event) => isDragging && event.cancelable && event.preventDefault());
   on('pointerup', (event) => {
     if (pointers.delete(event.pointerId) && !isDragging && !isOnButton(event)) onTap(placeOf(event.clientX), event.pointerType === 'touch');
   });

@@ -10,8 +10,12 @@ export interface Landmark extends Moment {
   rows?: number;
 }
 
-/** A write stands out if it has at least this many rows, and this many times the rows of a usual write. */
-const OUTLIER_FACTOR = 10;
+/** A write stands out if it has at least `ROWS_MIN` rows, and exceeds what is usual by the factor for its kind. */
+const ROWS_MIN = 10;
+const OUTLIER_FACTORS = { change: 10, deletion: 4 };
+
+/** With fewer periods than this, nothing is usual yet. */
+const PERIODS_MIN = 5;
 
 /** Returns the landmarks, the oldest first. `details` are single writes, which the counted periods may not name. */
 export function landmarksOf({ store, events, changes }: Backups, details: Period[] = []): Landmark[] {
@@ -20,27 +24,25 @@ export function landmarksOf({ store, events, changes }: Backups, details: Period
     ...(store?.points ?? []).map(({ name, time }): Landmark => ({ kind: 'point', label: name, at: name, time: Date.parse(time) })),
     ...(store?.kept ?? []).map(({ at, time }): Landmark => ({ kind: 'kept', label: 'Kept state', at, time: Date.parse(time) })),
     ...events.map(({ kind, time }): Landmark => ({ kind, label: kind === 'load' ? 'Load' : 'Recovery', time: Date.parse(time) })),
-    ...largeWrites([...periods, ...details], OUTLIER_FACTOR * usualRows(periods)),
+    ...largeWrites(periods, details),
   ];
   return all.sort((one, other) => one.time - other.time);
 }
 
-/** Returns the median of the rows per write, without the largest write of each period. It is at least 1. */
-function usualRows(periods: Period[]): number {
-  const means = periods.filter(({ writes }) => writes > 2).map(({ writes, changed, largest }) => (changed - (largest?.rows ?? 0)) / (writes - 1));
-  return Math.max(1, means.sort((one, other) => one - other)[Math.floor((means.length - 1) / 2)] ?? 1);
-}
-
-function largeWrites(periods: Period[], rowsMin: number): Landmark[] {
+function largeWrites(periods: Period[], details: Period[]): Landmark[] {
   const found = new Map<string, Landmark>();
-  for (const { largest, largest_deletion: deletion } of periods) {
-    // The deletion comes last, so that it replaces the other description of the same write.
-    for (const [kind, write, verb] of [['change', largest, 'changed'], ['deletion', deletion, 'deleted']] as const) {
-      if (!write || write.rows < rowsMin) continue;
-      const { index, rows } = write;
-      const time = Date.parse(write.time);
-      found.set(`${index} ${time}`, { kind, label: `${plural(rows, 'row')} ${verb}`, time, write: index, rows });
+  // Deletions come last, so that they replace the other description of the same write.
+  for (const [kind, key, verb] of [['change', 'largest', 'changed'], ['deletion', 'largest_deletion', 'deleted']] as const) {
+    const rowsMin = Math.max(ROWS_MIN, OUTLIER_FACTORS[kind] * usual(periods.map((period) => period[key]?.rows ?? 0)));
+    for (const { index, rows, time: text } of [...periods, ...details].flatMap((period) => period[key] ?? [])) {
+      const time = Date.parse(text);
+      if (rows >= rowsMin) found.set(`${index} ${time}`, { kind, label: `${plural(rows, 'row')} ${verb}`, time, write: index, rows });
     }
   }
   return [...found.values()];
+}
+
+/** Returns the median of the largest write of each period. */
+function usual(rows: number[]): number {
+  return rows.length < PERIODS_MIN ? 0 : rows.toSorted((one, other) => one - other)[Math.floor(rows.length / 2)]!;
 }

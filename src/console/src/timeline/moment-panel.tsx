@@ -37,6 +37,11 @@ export function MomentPanel({ backups, moment, permissions: { may, lacks }, onCh
   const isNamed = backups.store?.points?.some(({ name }) => name === moment.at);
   const title = moment.write ? 'Right before the write on' : isNamed ? `${moment.at}, from` : moment.at ? 'The kept state of' : 'The database on';
   const isPending = isLoading && !!moment.write;
+  const close = (): void => {
+    // The focused button disappears with this panel.
+    document.querySelector<HTMLElement>('[role=slider]')?.focus();
+    onChoose();
+  };
   return (
     <section class="moment" aria-label="The chosen moment">
       <div>
@@ -45,7 +50,7 @@ export function MomentPanel({ backups, moment, permissions: { may, lacks }, onCh
             <small>{title}</small> <time dateTime={time}>{dayAndClock(moment.time)}</time>{' '}
             {moment.time <= now && <small>{lengthOfTime((now - moment.time) / 1000)} ago</small>}
           </h3>
-          <button type="button" class="icon" aria-label="Close this moment" onClick={() => onChoose()}>
+          <button type="button" class="icon" aria-label="Close this moment" onClick={close}>
             <X />
           </button>
         </header>
@@ -72,7 +77,7 @@ export function MomentPanel({ backups, moment, permissions: { may, lacks }, onCh
               </>
             )}
             {may('downloadPast') && (
-              <a class="button" href={`../db/backup?${new URLSearchParams({ at: point.at })}`} download={`backup-${time.replace(/[-:]|\.\d+/g, '')}.sqlite`}>
+              <a class="button" href={`../db/backup?${new URLSearchParams({ at: point.at, timeout: '1h' })}`} download={`backup-${time.replace(/[-:]|\.\d+/g, '')}.sqlite`}>
                 <Download /> Download it
               </a>
             )}
@@ -91,10 +96,11 @@ export function MomentPanel({ backups, moment, permissions: { may, lacks }, onCh
           </Notice>
         )}
       </div>
-      <div>
-        {isLoading && <Loading>Reading the writes around it …</Loading>}
+      <div aria-busy={isLoading}>
+        {isLoading && !around.latest && <Loading>Reading the writes around it …</Loading>}
         {around.error && <Notice tone="bad">{sentence(around.error)}</Notice>}
-        {around.value && <WritesAround around={around.value} moment={moment} chosen={write} onChoose={onChoose} />}
+        {/* The old list stays while the next one loads, so that its button keeps the focus. */}
+        {around.latest && !around.error && <WritesAround around={around.latest} moment={moment} chosen={write} onChoose={onChoose} />}
       </div>
     </section>
   );
@@ -130,7 +136,7 @@ function pointAt(backups: Backups, moment: Moment, write?: Write): RecoveryPoint
 }
 
 function whyNot({ now, store }: Backups, { time }: Moment): string {
-  if (time > Date.parse(now)) return 'This moment is after the end of the timeline. Refresh it, or choose an earlier one.';
+  if (time > Date.parse(now)) return 'This moment is after the end of the timeline.';
   if (store?.gaps.some(({ from, to }) => Date.parse(from) <= time && time <= Date.parse(to))) {
     return "This moment can't be restored, because it lies in a gap of the log archive. Choose one beside the gap.";
   }

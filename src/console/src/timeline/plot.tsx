@@ -36,7 +36,7 @@ export function Plot({ bars, view, width }: Props): JSX.Element {
     plotRef.current?.batch((plot: uPlot) => {
       plot.setSize({ width, height: HEIGHT });
       plot.setData([bars.map(({ from, to }) => (from + to) / 2), written, deleted], false);
-      plot.setScale('x', { min: view.from, max: view.to });
+      plot.setScale('x', { min: Math.round(view.from), max: Math.round(view.to) });
     });
   });
   useEffect(() => {
@@ -85,7 +85,7 @@ function options(box: HTMLElement): uPlot.Options {
 }
 
 function labels(plot: uPlot, times: number[], _axis: number, _space: number, step: number): string[] {
-  return times.map((time) => {
+  return times.map(Math.round).map((time) => {
     const x = plot.valToPos(time, 'x');
     // The edge of the canvas would cut this label.
     if (x < 28 || x > plot.width - 28) return '';

@@ -142,7 +142,7 @@ function Counts({ bar }: { bar?: Bar }): JSX.Element | null {
   return (
     <small>
       {bar.isAverage && 'About '}
-      {count(bar.written)} written and {count(bar.deleted)} deleted in {length}
+      {count(bar.written)} rows written and {count(bar.deleted)} deleted in {length}
     </small>
   );
 }

@@ -29,12 +29,15 @@ export function WritesAround({ around: { before, after }, moment, chosen, onChoo
       </li>
     );
   };
+  const here = (
+    <li key="here" class="here">
+      The chosen moment
+    </li>
+  );
   return (
     <ol class="around" aria-label="The writes around it, the oldest first">
       {!before.length && <li class="none">No earlier write was found.</li>}
-      {before.map(item)}
-      <li class="here">The chosen moment</li>
-      {after?.map(item)}
+      {[...before.map(item), here, ...(after ?? []).map(item)]}
       {!after?.length && <li class="none">{after ? 'Nothing was written since.' : "The next writes couldn't be found."}</li>}
     </ol>
   );
