@@ -1,6 +1,7 @@
 //! Runs the simulation in a child process.
 
 use std::collections::VecDeque;
+use std::fs;
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -36,7 +37,8 @@ pub fn run(binary: &Path, arguments: &[String]) -> anyhow::Result<Ended> {
     wait_for(command, RUN_TIME_MAX)
 }
 
-/// Runs `command` to its end, or kills it after `limit`.
+/// Runs `command` to its end, or kills it after `limit`. The time for which it waits for a processor doesn't count, so
+/// that a busy machine doesn't make a seed fail.
 pub fn wait_for(mut command: Command, limit: Duration) -> anyhow::Result<Ended> {
     command.env("RUST_BACKTRACE", "0").stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().with_context(|| format!("{:?} can't be started", command.get_program()))?;
@@ -47,7 +49,7 @@ pub fn wait_for(mut command: Command, limit: Duration) -> anyhow::Result<Ended> 
     let status = loop {
         match child.try_wait()? {
             Some(status) => break status,
-            None if started.elapsed() > limit => {
+            None if started.elapsed() > limit && started.elapsed() > limit + time_in_line(child.id()) => {
                 child.kill()?;
                 child.wait()?;
                 bail!("still running after {limit:?}");
@@ -57,6 +59,13 @@ pub fn wait_for(mut command: Command, limit: Duration) -> anyhow::Result<Ended> 
     };
     let lines = |read: thread::JoinHandle<Vec<String>>| read.join().expect("reading lines doesn't panic");
     Ok(Ended { status, lines: lines(stdout), errors: lines(stderr) })
+}
+
+/// Returns for how long the threads of a process have waited for a processor. Only Linux tells that.
+fn time_in_line(process: u32) -> Duration {
+    let threads = fs::read_dir(format!("/proc/{process}/task")).into_iter().flatten().flatten();
+    let statistics = threads.filter_map(|thread| fs::read_to_string(thread.path().join("schedstat")).ok());
+    statistics.filter_map(|numbers| numbers.split(' ').nth(1)?.parse().ok()).map(Duration::from_nanos).sum()
 }
 
 /// Starts a thread that reads a child's output until it ends, and returns the last lines.
