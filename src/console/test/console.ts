@@ -208,13 +208,6 @@ await step('the database is compared with its automatic backup', async () => {
 
 await step('a killed leader is replaced', async () => {
   await open('Cluster');
-  // The charts have a value for every ten seconds.
-  const end = Date.now() + (pictures ? 100_000 : 0);
-  for (let n = 0; Date.now() < end; n++) {
-    await execute(leader.url, ['UPDATE orders SET total = total + 1 WHERE id = ?', n % 2000]);
-    await fetch(`${leader.url}/db/query?q=SELECT+count(*)+FROM+orders`);
-  }
-  await picture('cluster');
   await kill(leader.process);
   await page.getByText(/is the leader\. 2 of 3 voters are reachable\. If one more fails, the quorum is lost\./).waitFor();
   await page.getByRole('row').filter({ hasText: leader.id }).getByText('Unreachable').waitFor();

@@ -36,6 +36,8 @@ for (const latency of [0, 50]) {
       await page.goto(`${node.url}/console/#/backup`);
       await Promise.all([page.getByText('to any moment since').waitFor(), page.locator('.plot canvas').waitFor()]);
     });
+    const [route] = await page.evaluate(() => performance.getEntriesByType('resource').filter(({ name }) => name.endsWith('/backups')).map(({ duration }) => duration));
+    console.log(`    of which /backups took ${Math.round(route!)} ms`);
     await measure('size of the archive', async () => {
       await (await sizeRequest)();
       await page.getByText('the log archive takes').waitFor();

@@ -181,6 +181,7 @@ await step('every other page passes the accessibility checker', async () => {
     await page.goto(`${follower.url}/console/#/${path}`);
     await page.getByRole('main').getByText(text).first().waitFor();
     await look(page, `page-${path.replace('/', '-') || 'cluster'}`);
+    if (pictures && !path) await page.screenshot({ path: join(pictures, 'cluster.png'), clip: { x: 0, y: 0, width: 1280, height: 618 } });
   }
 });
 
