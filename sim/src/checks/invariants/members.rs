@@ -9,9 +9,11 @@
 //!
 //! Source: `docs/guide/clusters.md`, `docs/design/format-versions.md`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use prost::Message;
+use rqlite::db::command::{Command, Kind, chooses_database};
 use rqlite::raft::applied::Applied;
 
 use crate::checks::operations::Index;
@@ -32,6 +34,8 @@ pub struct Members {
     by_name: BTreeMap<String, Member>,
     /// The state after the newest entry that any node has applied.
     newest: Applied,
+    /// The index and the term of each `Recompute`, with which the format version may rise at once.
+    recomputes: BTreeSet<(Index, u64)>,
 }
 
 impl Members {
@@ -40,6 +44,15 @@ impl Members {
             self.by_name.insert(name.into(), Member::default());
         }
         self.by_name.get_mut(name).expect("it is there now")
+    }
+
+    /// Notes an entry that a node has appended to its log.
+    pub fn append(&mut self, node: &str, entry: (Index, u64), command: &[u8]) {
+        self.of(node).has_entries = true;
+        let is_recompute = |command: Command| matches!(command.kind, Some(Kind::Recompute(_)));
+        if chooses_database(command) && Command::decode(command).is_ok_and(is_recompute) {
+            self.recomputes.insert(entry);
+        }
     }
 
     /// Checks the replicated state after an entry. Does nothing if some node has applied that entry before.
@@ -56,8 +69,8 @@ impl Members {
             let Some(member) = self.by_name.get(id.as_str()) else { continue };
             let risen = now.format_version;
             let known = member.format_version;
-            // Only `Recompute` changes both the SQLite and the format version.
-            let is_recompute = !before.fingerprint.is_empty() && before.fingerprint != now.fingerprint;
+            let is_recompute =
+                now.last_applied.is_some_and(|id| self.recomputes.contains(&(id.index, id.leader_id.term)));
             ensure!(
                 risen == before.format_version || risen <= known || is_recompute,
                 "members: the format version rises to {risen}, but {id} knows only {known}"
@@ -96,8 +109,6 @@ pub fn check_reaping(leader: &str, led: Duration, timeout: Duration) -> Result<(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use rqlite::raft::convert::log_id;
     use rqlite::raft::types::{Membership, Node, NodeId, StoredMembership};
 
@@ -118,6 +129,9 @@ mod tests {
         members.check(state(1, &["a"], 2)).unwrap();
         assert!(members.check(state(2, &["a"], 3)).unwrap_err().contains("b knows only 2"));
         assert!(members.check(state(3, &["a", "b"], 3)).unwrap_err().contains("b gets a vote"));
+        let recompute = Command { kind: Some(Kind::Recompute(Default::default())), ..Command::default() };
+        members.append("a", (4, 1), &recompute.encode_to_vec());
+        members.check(state(4, &["a", "b"], 4)).unwrap();
         assert!(members.check_left("b").is_err() && members.check_left("c").is_ok());
         members.of("b").is_to_recover = true;
         assert!(members.check_election("a").is_err());
