@@ -8,7 +8,7 @@ use sim::cluster::object_store::BUCKET;
 use tokio::time::sleep;
 
 use crate::retention::FLAGS;
-use crate::script::{self, NAME, Scene};
+use crate::script::{self, BACKUP, NAME, Scene};
 
 /// After a failed upload, the leader looks up the end of its timeline again. Usually the manifest names the base
 /// backups that a listing hides. But in a store without conditional writes, another cluster can overwrite the manifest.
@@ -120,5 +120,42 @@ fn a_listing_that_hangs_across_an_election_makes_no_conflict() {
         let settings = json!({"timeout": "5m"});
         let (restored, ()) = futures::join!(scene.restored(NAME, &settings), going_on);
         assert_eq!(restored, node.rows);
+    });
+}
+
+#[test]
+fn a_stale_record_does_not_replace_the_present_one() {
+    script::with_store("0..1", async |scene: Scene| {
+        scene.ignore_conditions();
+        scene.decide(|_, _| Some(Outcome::Done));
+        let settings = scene.settings(true, NAME, &json!({"interval": "never", "history": {"every": "1s"}}));
+        let mut first = scene.start("first", settings.clone(), BACKUP, 0).await;
+        // The last change of the record announces the writes after the restart.
+        for _ in 0..2 {
+            first.start().await;
+            first.write().await;
+            first.wait_for_archive().await;
+        }
+        first.lose().await;
+        let mut second = scene.start("second", settings, &["-auto-restore=/backup.json"], 0).await;
+        second.rows.clone_from(&first.rows);
+        second.wait_for_rows(&first.rows).await;
+
+        let first_history = || {
+            let record = scene.objects.get(BUCKET, &format!("{NAME}.owner/lineage.json")).unwrap();
+            serde_json::from_slice::<Value>(&record.body).unwrap()["lines"][0]["history"].take()
+        };
+        let announced = first_history();
+        let mut stale_reads = 0..1;
+        scene.decide(move |operation, key| {
+            let is_stale = operation == "GetObject" && key.ends_with("/lineage.json") && stale_reads.next().is_some();
+            Some(if is_stale { Outcome::Stale } else { Outcome::Done })
+        });
+        second.flags = BACKUP;
+        second.start().await;
+        second.write().await;
+        second.wait_for_archive().await;
+        assert_eq!(first_history(), announced);
+        assert_eq!(second.status("auto_backups.standing").await, "current");
     });
 }

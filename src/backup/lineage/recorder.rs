@@ -171,6 +171,11 @@ impl Recorder {
         if self.is_stale.swap(false, Ordering::Relaxed) || version != cache.version || term != cache.term {
             cache.term = None;
             let evidence = Box::pin(Evidence::gather(&*bucket, &self.settings.for_recovery())).await?;
+            // One of the two answers is outdated. If it is the record, an object store that ignores conditions would let
+            // this leader replace a newer one.
+            if reads && is_kept && version.is_some() && evidence.unread.is_none() && evidence.version != version {
+                return Err(Error::Changed.into());
+            }
             // A deposed leader would take the writes of its successor for those of a rival.
             archive.archive_progress(QUORUM_TIMEOUT).await?;
             // What was never stored is no decision.

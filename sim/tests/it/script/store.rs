@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bucket::{Faults, Objects, Outcome};
@@ -47,6 +48,7 @@ pub struct Scene {
     /// Number of clusters that were started to check a backup.
     restored: Cell<u64>,
     outage: Outage,
+    ignores_conditions: Arc<AtomicBool>,
 }
 
 /// An account at the object store. It makes some requests fail, and refuses those for which it has no permission.
@@ -56,6 +58,7 @@ struct Account {
     /// How many of a hundred requests fail.
     failures: u64,
     outage: Outage,
+    ignores_conditions: Arc<AtomicBool>,
 }
 
 /// A function that gets the operation and the key of a request, and returns what happens to the request. With `None`,
@@ -78,6 +81,10 @@ impl Faults for Account {
         }
         if is_read || random.chance(1, 2) { Outcome::Refused(503) } else { Outcome::ReplyLost }
     }
+
+    fn supports_conditions(&self) -> bool {
+        !self.ignores_conditions.load(Ordering::Relaxed)
+    }
 }
 
 impl Scene {
@@ -87,8 +94,10 @@ impl Scene {
         let mut random = Random::new(seed).fork("shared store");
         let failures = random.below(15);
         let outage = Outage::default();
+        let ignores_conditions = Arc::<AtomicBool>::default();
         let account = |may_read, label| {
-            Arc::new(Account { may_read, random: random.fork(label).into(), failures, outage: outage.clone() })
+            let (outage, ignores_conditions) = (outage.clone(), ignores_conditions.clone());
+            Arc::new(Account { may_read, random: random.fork(label).into(), failures, outage, ignores_conditions })
         };
         let objects = Objects::with(account(true, "reader"));
         let writer = objects.share(account(false, "writer"));
@@ -104,7 +113,7 @@ impl Scene {
             "no_compress": random.chance(1, 2),
             "timeout": "5m",
         });
-        Self { seed, objects, outage, stage, settings, restored: Cell::new(0) }
+        Self { seed, objects, outage, ignores_conditions, stage, settings, restored: Cell::new(0) }
     }
 
     /// Returns the settings for backups with this `name`, with the fields of `more`.
@@ -219,6 +228,11 @@ impl Scene {
     /// From now on, `rule` decides what happens to each request. It replaces the previous [`Rule`].
     pub fn decide(&self, rule: impl FnMut(&str, &str) -> Option<Outcome> + Send + 'static) {
         *self.outage.lock() = Some(Box::new(rule));
+    }
+
+    /// From now on, the object store carries out conditional writes whether or not their conditions are met.
+    pub fn ignore_conditions(&self) {
+        self.ignores_conditions.store(true, Ordering::Relaxed);
     }
 
     /// Removes the ownership heartbeat. Its absence tells new clusters that the previous owner is lost.
