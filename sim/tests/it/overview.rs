@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use crate::script::{self, BACKUP, NAME, Node, Scene};
 
+const RECOVER: &[&str] = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
 const SEEDS: &str = "0..1";
 const MINUTE: Duration = Duration::from_secs(60);
 
@@ -138,6 +139,28 @@ fn a_base_backup_that_is_named_later_outlasts_the_retention() {
 }
 
 #[test]
+fn the_last_state_of_a_lost_cluster_lasts_until_the_recovery() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let mut settings = settings(&scene);
+        settings["history"]["base_every"] = json!("1h");
+        let mut first = scene.start("first", settings.clone(), BACKUP, 0).await;
+        for _ in 0..3 {
+            sleep(MINUTE / 4).await;
+            first.write().await;
+            first.wait_for_archive().await;
+        }
+        first.lose().await;
+        sleep(MINUTE / 4).await;
+        let mut second = scene.start("second", settings, RECOVER, 0).await;
+        second.wait_for_rows(&first.rows).await;
+        let found = overview(&mut second, |found| found["store"]["ranges"][1].is_object()).await;
+        let end = &found["store"]["ranges"][0]["to"];
+        assert_eq!(end["time"], found["events"][0]["time"]);
+        assert_eq!(scene.restored(NAME, &json!({"at": end["at"]})).await, first.rows);
+    });
+}
+
+#[test]
 fn the_past_of_a_recovered_cluster_ends_at_its_recovery_point() {
     script::with_store(SEEDS, async |scene: Scene| {
         let mut first = scene.start("first", settings(&scene), BACKUP, 0).await;
@@ -149,8 +172,7 @@ fn the_past_of_a_recovered_cluster_ends_at_its_recovery_point() {
 
         let mut settings = settings(&scene);
         settings["at"] = json!(at);
-        let flags = &["-auto-backup=/backup.json", "-auto-restore=/backup.json"];
-        let mut second = scene.start("second", settings, flags, 0).await;
+        let mut second = scene.start("second", settings, RECOVER, 0).await;
         second.wait_for_rows(&rows).await;
         let found = overview(&mut second, |found| found["store"]["ranges"][1].is_object()).await;
         assert_eq!(found["events"][0]["kind"], "recovery");

@@ -178,15 +178,22 @@ async fn bases(bucket: &dyn Bucket, timeline: &Timeline) -> Result<Vec<DatedEntr
     Ok(bases)
 }
 
-/// Returns the last state of an ended timeline that its `last_base` backup or the first entry of a segment shows to
-/// belong to this cluster's past. The true end may be up to one segment later.
+/// Returns the end of an ended timeline. If a recovery has taken its last state, that state lasted until the recovery.
+/// Otherwise only its `last_base` backup and the first entry of a segment are known, and the true end may be up to one
+/// segment later.
 async fn end_of(bucket: &dyn Bucket, ancestor: &Ancestor, last_base: Option<DatedEntry>) -> Result<DatedEntry, Error> {
     let Range { timeline, first, .. } = &ancestor.range;
     let base = last_base.filter(|base| base.index > first.index).unwrap_or(*first);
     let last = if ancestor.is_recovered { ancestor.last } else { u64::MAX };
-    let Some(segment) = timelines::segment_at(&mut timeline.segments(bucket, last), last).await? else {
-        return Ok(base);
-    };
+    let mut segments = timeline.segments(bucket, last);
+    let segment = timelines::segment_at(&mut segments, last).await?;
+    if let Some(time) = ancestor.taken_at
+        && (segment.is_some() || base.index == last)
+        && segments.try_next().await?.is_none()
+    {
+        return Ok(DatedEntry { index: last, time });
+    }
+    let Some(segment) = segment else { return Ok(base) };
     let first_command = async {
         let mut entries = SegmentReader::open(bucket, &segment.name).await?.truncating();
         while let Some(entry) = entries.next().await? {

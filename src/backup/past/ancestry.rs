@@ -34,6 +34,9 @@ pub(crate) struct Ancestor {
     pub is_recovered: bool,
     /// If the successor began with exactly the end of this timeline: when it did.
     restored_at: Option<UnixTime>,
+    /// If a recovery has taken the entry `last` as the newest state in the store: when it did. Unlike `restored_at`,
+    /// this is known without the end of the timeline.
+    pub taken_at: Option<UnixTime>,
 }
 
 /// What a timeline says about its predecessor.
@@ -115,7 +118,13 @@ impl Link {
             Some((all.iter().find(|range| range.timeline.name == entry.timeline)?, entry.index))
         };
         if let Some((range, last)) = named(&self.previous) {
-            return Some(Ancestor { range: range.clone(), last, is_recovered: false, restored_at: None });
+            return Some(Ancestor {
+                range: range.clone(),
+                last,
+                is_recovered: false,
+                restored_at: None,
+                taken_at: None,
+            });
         }
         let marks = &self.origin.marks;
         let (range, last) = self.origin.end.as_ref().and_then(named).or_else(|| self.by_marks(all, record))?;
@@ -124,10 +133,13 @@ impl Link {
         let has_all =
             marks.iter().any(is_within) || marks.is_empty() && self.origin.end.is_some() && last == range.last.index;
         let is_exact = has_all && last >= range.last.index && self.restored_ms > 0;
+        let is_at_last = |mark: &Mark| *mark.run == *range.timeline.cluster() && mark.entry.index <= last;
+        let is_taken = self.origin.end.as_ref().and_then(named).is_some() && marks.iter().any(is_at_last);
         Some(Ancestor {
             range: range.clone(),
             last,
             is_recovered: true,
+            taken_at: (is_taken && self.restored_ms > 0).then(|| UnixTime::from_millis(self.restored_ms)),
             restored_at: is_exact.then(|| UnixTime::from_millis(self.restored_ms)),
         })
     }
@@ -156,7 +168,7 @@ impl Link {
 impl Ancestor {
     /// Stands for a whole timeline, whoever has written it.
     pub(crate) fn whole(range: Range) -> Self {
-        Self { range, last: u64::MAX, is_recovered: false, restored_at: None }
+        Self { range, last: u64::MAX, is_recovered: false, restored_at: None, taken_at: None }
     }
 
     /// Whether the state after the entry at `index` belongs to the cluster's past.
