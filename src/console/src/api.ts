@@ -98,7 +98,8 @@ export async function send(path: string, options?: RequestInit, onProgress?: OnP
   // An HTML form can't send this content type, so the node's CSRF check accepts the request, even behind a proxy.
   const headers = { 'Content-Type': 'application/octet-stream', ...options?.headers };
   const response = await fetch(`../${path}`, { ...options, headers }).catch((error: Error) => {
-    throw error.name === 'AbortError' ? error : new Error("This node is unreachable.");
+    if (error.name === 'AbortError') throw error;
+    throw new Error(error.name === 'TimeoutError' ? "This node doesn't answer." : 'This node is unreachable.');
   });
   if (response.status === 401) throw new Error('Your user lacks the permission for this.');
   if (onProgress && response.status === 503 && response.headers.has('Retry-After')) {
@@ -107,13 +108,19 @@ export async function send(path: string, options?: RequestInit, onProgress?: OnP
     await new Promise((resolve) => setTimeout(resolve, RETRY_DELAY_MS));
     return send(path, options, onProgress);
   }
-  if (!response.ok) throw new Error((await response.text()).trim() || `${response.status} ${response.statusText}`);
-  return response;
+  if (response.ok) return response;
+  const text = (await response.text()).trim() || `${response.status} ${response.statusText}`;
+  throw new Error(/^(unexpected )?EOF$|^i\/o timeout$/.test(text) ? `The connection to the leader was lost (${text}).` : text);
 }
 
 /** Requests a JSON document. */
 export async function get<T>(path: string, options?: RequestInit, onProgress?: OnProgress): Promise<T> {
   return parse(await read(await send(path, options, onProgress))) as T;
+}
+
+/** Requests a document that the page shows as current. Without a time limit, a node that hangs would look unchanged. */
+export function getCurrent<T>(path: string, seconds = 8): Promise<T> {
+  return get<T>(path, { signal: AbortSignal.timeout(seconds * 1000) });
 }
 
 /** The column types whose values older nodes convert, instead of returning them as stored. */

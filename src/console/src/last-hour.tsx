@@ -1,6 +1,6 @@
 import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
-import { get } from './api';
+import { getCurrent } from './api';
 import { Chart } from './chart';
 import { bytes } from './format';
 import { usePolled } from './hooks';
@@ -24,7 +24,7 @@ export function LastHour({ members }: { members: Member[] }): JSX.Element | null
   const [chosen, setChosen] = useState('');
   const node = members.find((member) => member.id === chosen) ?? members.find((member) => member.leader) ?? members[0];
   const path = `metrics/hour?node=${encodeURIComponent(node?.id ?? '')}`;
-  const { value: hour, error } = usePolled(async () => (node ? get<Hour>(path) : undefined), 10, path);
+  const { value: hour, error } = usePolled(async () => (node ? getCurrent<Hour>(path) : undefined), 10, path);
   if (error) return <Notice tone="bad">{error}</Notice>;
   if (!node || !hour) return null;
   const deltas = (values: number[]) => values.map((value, at) => (at ? value - values[at - 1]! : null));

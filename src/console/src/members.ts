@@ -1,5 +1,5 @@
 /** The nodes of the cluster, and what each says about itself. */
-import { get, type Node, type Standby, type Status } from './api';
+import { getCurrent, type Node, type Standby, type Status } from './api';
 
 /** A problem that an operator should act on. Only the server decides what counts as a problem. */
 export interface Problem {
@@ -21,6 +21,8 @@ export interface Member extends Node {
 }
 
 export interface ClusterState {
+  /** When this was fetched, by `performance.now()`. */
+  fetchedAt: number;
   /** The id of the node that serves this page. It is unknown while the node starts. */
   own?: string;
   members: Member[];
@@ -34,23 +36,23 @@ export interface ClusterState {
 
 /** The timeout for requests that this node forwards to other nodes. */
 const TIMEOUT = 'timeout=2s';
-const STATUS_WAIT_MS = 3000;
+const STATUS_WAIT_SECONDS = 3;
 
 /** Fetches the status of all nodes, through the node that serves this page. A failure is part of the result. */
 export async function fetchCluster(own?: string): Promise<ClusterState> {
-  const { nodes, error } = await get<{ nodes: Node[] | null; error?: string }>(`nodes?nonvoters&ver=2&${TIMEOUT}`).catch(
+  const { nodes, error } = await getCurrent<{ nodes: Node[] | null; error?: string }>(`nodes?nonvoters&ver=2&${TIMEOUT}`).catch(
     ({ message }: Error) => ({ nodes: [], error: message }),
   );
   const members = await Promise.all((nodes ?? []).map(fetchMember));
   const isMember = members.some(({ id }) => own === undefined || id === own);
-  if (isMember) return { own, members, error };
-  const [outsider, standby] = await Promise.all([fetchHealth(`status?${TIMEOUT}`), get<Standby>('status?key=standby').catch(() => undefined)]);
-  return { own, members, error, outsider, standby: standby?.production ? standby : undefined };
+  if (isMember) return { fetchedAt: performance.now(), own, members, error };
+  const [outsider, standby] = await Promise.all([fetchHealth(`status?${TIMEOUT}`), getCurrent<Standby>('status?key=standby').catch(() => undefined)]);
+  return { fetchedAt: performance.now(), own, members, error, outsider, standby: standby?.production ? standby : undefined };
 }
 
 /** Fetches the id of the node that serves this page. A node that is starting may have none. */
 export async function fetchOwnId(): Promise<string | undefined> {
-  const id = await get<unknown>('status?key=store.node_id');
+  const id = await getCurrent<unknown>('status?key=store.node_id');
   return typeof id === 'string' ? id : undefined;
 }
 
@@ -70,17 +72,16 @@ export function readiness(health: Health): string {
 async function fetchMember(node: Node): Promise<Member> {
   if (!node.reachable) return { ...node, health: { unknown: 'it is unreachable' } };
   const path = `status?${TIMEOUT}&node=${encodeURIComponent(node.id)}`;
-  // The full status has to wait while the database is busy. It gets a timeout, so that it doesn't delay the health
-  // report.
-  const signal = AbortSignal.timeout(STATUS_WAIT_MS);
-  const [status, health] = await Promise.all([get<Status>(path, { signal }).catch(() => undefined), fetchHealth(path)]);
+  // The full status has to wait while the database is busy. It gets a short timeout, so that it doesn't delay the
+  // health report.
+  const [status, health] = await Promise.all([getCurrent<Status>(path, STATUS_WAIT_SECONDS).catch(() => undefined), fetchHealth(path)]);
   // A node that is starting hasn't opened its database yet.
   return { ...node, status: status?.store?.sqlite3 ? status : undefined, health };
 }
 
 async function fetchHealth(statusPath: string): Promise<Health> {
   try {
-    const { ready, problems } = (await get<{ ready?: unknown; problems?: unknown } | null>(`${statusPath}&key=health`)) ?? {};
+    const { ready, problems } = (await getCurrent<{ ready?: unknown; problems?: unknown } | null>(`${statusPath}&key=health`)) ?? {};
     if (typeof ready === 'boolean' && Array.isArray(problems)) return { ready, problems };
     return { unknown: "its version doesn't report it" };
   } catch (error) {

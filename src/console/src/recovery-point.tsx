@@ -108,7 +108,8 @@ interface TimeProps {
   onPick: (time?: string) => void;
 }
 
-const focus = (field: HTMLElement | null) => field?.focus();
+/** A `ref` that gives its element the focus. */
+export const focus = (field: HTMLElement | null): void => field?.focus();
 
 /**
  * An input field for a time in an informal format, such as `10m ago`. The node parses the input, and the field then

@@ -1,5 +1,5 @@
 import { useState } from 'preact/hooks';
-import { get, send } from './api';
+import { getCurrent, send } from './api';
 import { usePolled, useStored } from './hooks';
 import type { Member } from './members';
 import { StatusSummary } from './status-summary';
@@ -15,7 +15,7 @@ export function Status({ members }: { members: Member[] }) {
   const [filter, setFilter] = useState('');
   const query = node && `?node=${encodeURIComponent(node)}`;
   const seconds = isRefreshed ? 5 : 1e6;
-  const { value: status, error } = usePolled(() => get<Record<string, Tree>>(`status${query}`), seconds, query);
+  const { value: status, error } = usePolled(() => getCurrent<Record<string, Tree>>(`status${query}`, 30), seconds, query);
   const { value: freeBytes } = usePolled(() => fetchFreeBytes(query), seconds, query);
   const wanted = filter.trim().toLowerCase();
   const found = matching(status ?? {}, '', wanted) ?? {};

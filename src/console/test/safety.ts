@@ -32,7 +32,10 @@ test('the answer has the loss, the reach and the last check', () => {
   assert.equal(answer({}, leader()), 'Your data is safe. | nothing | 7 days | 60 minutes ago');
   assert.equal(answer({}, leader({ age_of_unsaved_writes: '3.2s' })), 'Your data is safe. | 4 seconds | 7 days | 60 minutes ago');
   assert.equal(answer(null, leader(null)), 'This database has no backups. | everything | no earlier state');
-  assert.match(answer({ ranges: [], unsaved_seconds: 2 }, leader()), /^The first backup is on its way\. \| everything/);
+  assert.match(answer({ ranges: [], checked_at: null, unsaved_seconds: 2 }, leader()), /^The first backup is on its way\. \| everything/);
+  assert.match(answer({ ranges: [], checked_at: null }, leader()), /^Backups begin with the first write\. \| nothing/);
+  assert.match(answer({ ranges: [] }, leader()), /^The store has no backup of this database\. \| everything/);
+  assert.match(answer({ ranges: [], full_backup_count: 1 }, leader()), /^The store has no log archive\. \| an unknown amount/);
   assert.match(answer({}, leader({}, 'backups_not_current')), /^A recovery wouldn't take this cluster\. \| an unknown amount/);
   assert.match(answer({ ranges: [], error: 'denied' }, leader()), /can't be read\. \| an unknown amount \| an unknown time/);
 });

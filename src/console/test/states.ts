@@ -69,7 +69,7 @@ await step('the greeting loads a file, and the timeline shows the load', async (
 });
 
 // A real cluster needs weeks to get kept states, so this answer is made up.
-await step('kept states, gaps and recoveries are drawn, and a moment in a gap is refused', async () => {
+await step('kept states, gaps and recoveries are drawn, and a moment in a gap gets a warning', async () => {
   const ago = (days: number): string => new Date(Date.now() - days * 86_400_000).toISOString();
   const state = (days: number): { at: string; time: string } => ({ at: `9f2c/${100 - days}`, time: ago(days) });
   const json: Backups = {
@@ -99,6 +99,21 @@ await step('kept states, gaps and recoveries are drawn, and a moment in a gap is
   await page.getByRole('heading', { name: 'The kept state of' }).waitFor();
   assert.match((await page.getByRole('link', { name: 'Browse as it was' }).getAttribute('href'))!, /at=9f2c%2F92$/);
   await page.unroute('**/backups');
+});
+
+await step('the writes of the last minutes are drawn exactly, and the list beside a moment follows a refresh', async () => {
+  await page.goto('about:blank');
+  await page.goto(`${plain.url}/console/#/backup?time=${new Date().toISOString()}`);
+  await page.getByText('Nothing was written until').waitFor();
+  await execute(plain.url, 'DELETE FROM orders WHERE id = 500');
+  await page.getByRole('button', { name: 'Refresh' }).click();
+  await page.getByText('DELETE FROM orders WHERE id = 500').waitFor();
+  await page.getByText('Bars are averages').waitFor({ state: 'detached' });
+});
+
+await step('a node that hangs leaves no old answer on the page', async () => {
+  plain.nodes[0]!.process.kill('SIGSTOP');
+  await safety.getByRole('heading', { name: 'The state of the backups is unknown.' }).waitFor();
 });
 await plain.stop();
 

@@ -47,7 +47,7 @@ for (const [at, [hoursAgo, happen]] of EVENTS.entries()) {
 const browser = await launch();
 const errors: string[] = [];
 async function visit(user: User, options: { hasTouch?: boolean } = {}): Promise<Page> {
-  const context = await browser.newContext({ httpCredentials: user, viewport: { width: 1280, height: 824 }, deviceScaleFactor: pictures ? 1.5 : 1, ...options });
+  const context = await browser.newContext({ httpCredentials: user, viewport: { width: 1280, height: 816 }, deviceScaleFactor: pictures ? 1.5 : 1, ...options });
   const page = await context.newPage();
   page.setDefaultTimeout(60_000);
   page.on('pageerror', (error) => errors.push(error.message));
@@ -134,7 +134,7 @@ await step('a moment shows its writes as text, and can be downloaded, queried an
   await page.goBack();
   await page.getByRole('button', { name: 'Name it' }).click();
   await page.getByText('Only a base backup can get a name.').waitFor();
-  await page.getByRole('textbox', { name: 'Name for that state' }).fill('last-good');
+  await page.keyboard.type('last-good');
   await page.keyboard.press('Enter');
   await page.getByText('The store has that state as last-good.').waitFor();
   await page.getByRole('region', { name: 'Named recovery points' }).getByText('last-good').waitFor();
@@ -181,7 +181,7 @@ await step('every other page passes the accessibility checker', async () => {
     await page.goto(`${follower.url}/console/#/${path}`);
     await page.getByRole('main').getByText(text).first().waitFor();
     await look(page, `page-${path.replace('/', '-') || 'cluster'}`);
-    if (pictures && !path) await page.screenshot({ path: join(pictures, 'cluster.png'), clip: { x: 0, y: 0, width: 1280, height: 618 } });
+    if (pictures && !path) await page.screenshot({ path: join(pictures, 'cluster.png'), clip: { x: 0, y: 0, width: 1280, height: 578 } });
   }
 });
 

@@ -1,7 +1,7 @@
 import { CloudUpload } from 'lucide-preact';
 import type { JSX } from 'preact';
 import { get, type Status } from '../api';
-import { bytes, sentence } from '../format';
+import { bytes, clock, sentence } from '../format';
 import { usePolled, useTask } from '../hooks';
 import type { Member } from '../members';
 
@@ -16,7 +16,13 @@ export function BackUpNow({ leader, onDone }: { leader?: Member; onDone: () => v
   };
   const polled = usePolled(fetchUpload, task.isRunning ? 0.5 : 3600, `${task.isRunning}`);
   const upload = task.isRunning ? polled.value : task.value ? undefined : leader?.status?.auto_backups?.upload;
-  const backUp = (): Promise<unknown> => get('auto-backup?full', { method: 'POST' }).finally(onDone);
+  const backUp = async (): Promise<unknown> => {
+    // The message stays on the page, so it says which attempt it is about.
+    const failed = ({ message }: Error): never => {
+      throw new Error(`The backup was not confirmed at ${clock(Date.now())}. ${sentence(message)}`);
+    };
+    return get('auto-backup?full', { method: 'POST' }).catch(failed).finally(onDone);
+  };
   return (
     <div class="back-up-now">
       <span role="status" class={task.error && 'bad'}>
@@ -27,7 +33,7 @@ export function BackUpNow({ leader, onDone }: { leader?: Member; onDone: () => v
           </>
         )}
         {!!task.value && 'The backup is complete.'}
-        {task.error && sentence(task.error)}
+        {task.error}
       </span>
       <button type="button" class="main" aria-disabled={task.isRunning} onClick={() => task.isRunning || start(backUp)}>
         <CloudUpload /> Back up now

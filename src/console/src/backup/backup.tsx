@@ -65,7 +65,7 @@ export function Backup({ route, cluster, permissions, file, onQuery, onUndo }: P
       )}
       {cluster && (known.backups || known.error) && (
         <div class="cards">
-          {store && !store.error && <Stored store={store} mayCompare={may('restore')} />}
+          {store && !store.error && <Stored store={store} refreshes={known.refreshes} mayCompare={may('restore')} />}
           {store?.has_archive && !store.error && store.points && <NamedPoints points={store.points} permissions={permissions} onChange={refresh} />}
           {may('backUp') && <Download />}
           {!standby && (may('load') || may('restore')) && (

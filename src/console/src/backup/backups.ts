@@ -76,9 +76,15 @@ export function recentSpan({ now, recent_from: from }: Backups): Span | undefine
   return from ? spanOf({ from, to: now }) : undefined;
 }
 
-/** Whether the state at a time can be read. It is unknown if only the store could have it, and that is unreadable. */
+/** Returns the periods between two ranges. Their first states may be left, because the node reads no segment to its end. */
+export function interruptions(backups: Backups): Span[] {
+  const spans = archivedSpans(backups);
+  return spans.slice(1).map(({ from }, at) => ({ from: spans[at]!.to, to: from }));
+}
+
+/** Whether the state at a time can be read. It is unknown between two ranges, and if the store is unreadable. */
 export function isRestorable(backups: Backups, time: number): boolean | undefined {
-  const spans = [...archivedSpans(backups), recentSpan(backups)];
-  if (spans.some((span) => span && span.from <= time && time <= span.to)) return true;
-  return backups.store?.error ? undefined : false;
+  const has = (span?: Span): boolean => !!span && span.from <= time && time <= span.to;
+  if ([...archivedSpans(backups), recentSpan(backups)].some(has)) return true;
+  return backups.store?.error || interruptions(backups).some(has) ? undefined : false;
 }

@@ -5,7 +5,7 @@ import { get } from '../api';
 import { capitalize, dayAndClock } from '../format';
 import { useTask } from '../hooks';
 import type { Permissions } from '../permissions';
-import { restoreUrl, schemaUrl } from '../recovery-point';
+import { focus, restoreUrl, schemaUrl } from '../recovery-point';
 import { Card, Empty, Notice } from '../ui';
 import type { Store } from './backups';
 
@@ -58,7 +58,7 @@ export function NamedPoints({ points, permissions: { may }, onChange }: Props): 
 }
 
 /** Gives a name to the base backup `at`, or else to the present state. */
-export function NameForm({ at, onDone }: { at?: string; onDone: () => void }): JSX.Element {
+export function NameForm({ at, isFocused, onDone }: { at?: string; isFocused?: boolean; onDone: () => void }): JSX.Element {
   const [typed, setTyped] = useState('');
   const [task, start] = useTask<string>();
   const state = at ? 'that state' : 'the present state';
@@ -75,6 +75,7 @@ export function NameForm({ at, onDone }: { at?: string; onDone: () => void }): J
   return (
     <form class="name-form" onSubmit={submit}>
       <input
+        ref={isFocused ? focus : undefined}
         aria-label={`Name for ${state}`}
         placeholder={at ? 'last-good-state' : 'before-migration'}
         autocapitalize="off"

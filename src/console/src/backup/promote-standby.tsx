@@ -38,7 +38,7 @@ export function PromoteStandby({ isStandby, permissions, onDone }: Props): JSX.E
           This node is now production, with all writes until {local(task.value.current_at)}. Point the application at it, and keep clients
           away from the former production.
           {task.value.warnings.map((warning) => (
-            <p key={warning}>{sentence(warning)}</p>
+            <p key={warning}>{sentence(`you overruled this warning: ${warning}`)}</p>
           ))}
         </Notice>
       </div>

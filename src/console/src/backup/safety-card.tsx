@@ -82,12 +82,12 @@ function unknown(error: string): Verdict {
   return { tone: 'warning', headline: 'The state of the backups is unknown.', facts: [], reasons: [{ text: error }] };
 }
 
-const PRODUCTION: Record<Standby['production'], [string, string]> = {
-  writing: ['writing', 'and uploads its log.'],
-  idle: ['idle', 'and has nothing new.'],
-  stopped: ['stopped', 'after a shutdown.'],
-  silent: ['silent', "so it is dead, or can't reach the store."],
-  unknown: ['in an unknown state', "because this standby can't read the store."],
+const PRODUCTION: Record<Standby['production'], Fact> = {
+  writing: ['Production was', 'writing', 'at its last sign of life. A failure shows only after 75 seconds.'],
+  idle: ['Production was', 'idle', 'at its last sign of life. A failure shows only after 75 seconds.'],
+  stopped: ['Production has', 'stopped', 'with a shutdown.'],
+  silent: ['Production is', 'silent', "so it is dead, or can't reach the store."],
+  unknown: ['Production is', 'in an unknown state', "because this standby can't read the store."],
 };
 
 function ofStandby({ current_at: currentAt, lag_seconds: lag, delay, production, download, last_error: error }: Standby): Verdict {
@@ -95,7 +95,7 @@ function ofStandby({ current_at: currentAt, lag_seconds: lag, delay, production,
     lag === null
       ? ['This standby has', 'no data yet', 'from production.']
       : ['This standby is at most', `${lengthOfTime(lag, Math.ceil)} behind`, `and has every write from before ${dayAndClock(Date.parse(currentAt))}.`],
-    ['Production is', ...PRODUCTION[production]],
+    PRODUCTION[production],
   ];
   if (delay !== '0s') facts.push(['Each write is applied after', duration(delay), 'because of -follow-delay.']);
   const reasons = [...(error ? [{ text: error, help: 'a-standby-doesnt-follow' }] : []), ...(download ? [{ text: download }] : [])];

@@ -47,15 +47,21 @@ export function assess(backups: Backups, leader?: Member): Safety {
   const needsPromotion = kinds.has('backups_not_current') || kinds.has('backup_store_lost');
   const unsaved = uploads?.age_of_unsaved_writes ? secondsOf(uploads.age_of_unsaved_writes) : store.unsaved_seconds;
   const isEmpty = !store.error && !store.ranges.length && !store.full_backup_count;
+  const isWritten = !!(backups.recent_from || backups.changes?.periods.length || store.checked_at || unsaved);
+  // The leader takes up to a minute to notice that objects are gone, and counts the writes in them as saved until then.
+  const hasVanished = isEmpty && isWritten && (!!store.checked_at || !(store.unsaved_seconds || unsaved));
+  const lacksArchive = store.has_archive && !store.error && !isEmpty && !store.ranges.length;
 
   const verdict = (): [Tone, string] => {
     const [, tone, headline] = PROBLEMS.find(([kind]) => kinds.has(kind)) ?? [];
     if (tone === 'bad') return [tone, headline!];
     if (store.error) return ['bad', "The store of the backups can't be read."];
+    if (hasVanished) return ['bad', 'The store has no backup of this database.'];
     if (leader?.status && !uploads) return ['bad', 'The leader makes no backups.'];
     if (tone) return [tone, headline!];
     if (!reported) return ['warning', "The backups can't be confirmed without the leader."];
-    if (isEmpty) return ['neutral', unsaved ? 'The first backup is on its way.' : 'Backups begin with the first write.'];
+    if (isEmpty) return ['neutral', isWritten ? 'The first backup is on its way.' : 'Backups begin with the first write.'];
+    if (lacksArchive) return ['warning', 'The store has no log archive.'];
     if (store.check_error) return ['warning', 'The last check of the backups has failed.'];
     if (store.gaps.length) return ['warning', 'A part of the past is lost.'];
     if (!store.has_archive && unsaved) return ['neutral', 'Your data is backed up, except for the newest writes.'];
@@ -64,10 +70,10 @@ export function assess(backups: Backups, leader?: Member): Safety {
   };
   const loss = (): Fact => {
     if (needsPromotion) return [IF_LOST, 'an unknown amount', "until a person says which backups count."];
-    if (store.error || kinds.has('backup_damaged')) return [IF_LOST, 'an unknown amount', "because the backups can't be confirmed."];
+    if (store.error || lacksArchive || kinds.has('backup_damaged')) return [IF_LOST, 'an unknown amount', "because the backups can't be confirmed."];
+    if (isEmpty) return isWritten ? [IF_LOST, 'everything', 'until the store has a backup.'] : [IF_LOST, 'nothing', 'because nothing was written yet.'];
     if (leader?.status && !uploads) return [IF_LOST, 'all writes', 'since this leader took over.'];
     if (!unsaved) return [IF_LOST, 'nothing', 'because the store has every write.'];
-    if (isEmpty) return [IF_LOST, 'everything', 'until the first backup is complete.'];
     return [IF_LOST, lengthOfTime(unsaved, Math.ceil), 'of the newest writes.'];
   };
 
@@ -92,9 +98,12 @@ function reach(backups: Backups, store: Store): Fact {
   if (store.error) return ['You can go back', 'an unknown time', 'until the store answers again.'];
   if (ranges[0]) {
     const from = Date.parse(ranges[0].from.time);
-    const gaps = Math.max(store.gaps.length, ranges.length - 1);
+    const gaps = store.gaps.length;
+    // A new timeline, as after a recovery, begins a new range too.
+    const breaks = ranges.length - 1 - gaps;
+    const holes = [...(gaps ? [plural(gaps, 'gap')] : []), ...(breaks > 0 ? [plural(breaks, 'interruption')] : [])].join(' and ');
     const older = kept.filter(({ time }) => Date.parse(time) < from).length;
-    const rest = `${gaps ? `, except in ${plural(gaps, 'gap')}` : ''}${older ? `, and to ${plural(older, 'older state')}` : ''}`;
+    const rest = `${holes && `, except in ${holes}`}${older ? `, and to ${plural(older, 'older state')}` : ''}`;
     return ['You can go back', ago(backups, from), `to any moment since ${dayAndClock(from, 'minute')}${rest}.`];
   }
   if (!count) return recentReach(backups);

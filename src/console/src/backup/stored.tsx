@@ -13,14 +13,14 @@ import type { Store } from './backups';
 const FIRST_COUNT = 5;
 
 /** Lists the full backups, and says how large the log archive is. */
-export function Stored({ store, mayCompare }: { store: Store; mayCompare: boolean }): JSX.Element {
+export function Stored({ store, refreshes, mayCompare }: { store: Store; refreshes: number; mayCompare: boolean }): JSX.Element {
   const { full_backups: backups, full_backup_count: count } = store;
   const [isWhole, setWhole] = useState(false);
   const [opening, start] = useTask<void>();
   const compare = async (backup: string): Promise<void> =>
     go(restoreUrl(await get<{ at: string }>(`db/open?${new URLSearchParams({ backup })}`, { method: 'POST' }).then(({ at }) => ({ at }))));
   return (
-    <Card title="Full backups" lead={store.has_archive ? <ArchiveSize /> : 'There is no log archive, so the states between them are not kept.'}>
+    <Card title="Full backups" lead={store.has_archive ? <ArchiveSize key={`${refreshes} ${store.ranges.length}`} /> : 'There is no log archive, so the states between them are not kept.'}>
       {!count && <Empty icon={Archive}>There is no full backup yet.</Empty>}
       <ul class="list">
         {(isWhole ? backups : backups.slice(0, FIRST_COUNT)).map(({ name, time, bytes: size }) => (
@@ -56,7 +56,7 @@ export function Stored({ store, mayCompare }: { store: Store; mayCompare: boolea
   );
 }
 
-/** The node lists the whole archive for this, so it is asked only once. */
+/** The node lists the whole archive for this, so it is asked again only if the user refreshes, or the ranges change. */
 function ArchiveSize(): string {
   const { value, error } = useLoaded(({ signal }) => get<{ archive_bytes: number; archive_objects: number }>('backups?size', { signal }), []);
   if (error) return `The size of the log archive is unknown. ${sentence(error)}`;

@@ -1,4 +1,4 @@
-/** Reads single writes for the timeline. That may read log segments, so it waits until the user zooms or chooses. */
+/** Reads single writes for the timeline. That may read log segments. */
 import { get } from '../api';
 import { type Period, type Span, spanOf } from '../backup/backups';
 import type { Found, Write } from '../writes';
@@ -9,7 +9,7 @@ import { HOUR, lengthOf, SECOND } from './view';
 const LIMIT = 1000;
 
 /** Number of writes that are shown on each side of a moment. */
-const NEIGHBOURS = 3;
+export const NEIGHBOURS = 3;
 
 /** Delay before a request, so that a gesture or a held key sends only its last one. */
 const DEBOUNCE_MS = 250;

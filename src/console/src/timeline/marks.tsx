@@ -1,7 +1,7 @@
 /** What the timeline draws above and on top of its chart. */
 import { Bookmark, FileUp, LifeBuoy, type LucideIcon, PencilLine, Trash2 } from 'lucide-preact';
 import type { JSX } from 'preact';
-import { archivedSpans, type Backups, recentSpan, type Span, spanOf } from '../backup/backups';
+import { archivedSpans, type Backups, interruptions, recentSpan, type Span, spanOf } from '../backup/backups';
 import { dayAndClock } from '../format';
 import type { Landmark } from './landmarks';
 import { isSame, type Moment } from './moment';
@@ -34,6 +34,9 @@ export function Band({ backups, view }: { backups: Backups; view: Span }): JSX.E
   return (
     <div class="band" aria-hidden="true">
       {store?.error && <Stretch span={view} view={view} kind="unknown" />}
+      {breaks(backups).map((span) => (
+        <Stretch key={span.from} span={span} view={view} kind="unknown" />
+      ))}
       {store?.gaps.map((gap) => <Stretch key={gap.from} span={spanOf(gap)} view={view} kind="gap" />)}
       {recent && <Stretch span={recent} view={view} kind="recent" />}
       {archivedSpans(backups).map((span) => (
@@ -43,6 +46,12 @@ export function Band({ backups, view }: { backups: Backups; view: Span }): JSX.E
       {dots('kept', store?.kept)}
     </div>
   );
+}
+
+/** Returns the interruptions that aren't drawn as gaps. */
+function breaks(backups: Backups): Span[] {
+  const gaps = backups.store?.gaps.map(spanOf) ?? [];
+  return interruptions(backups).filter(({ from, to }) => !gaps.some((gap) => contains(gap, (from + to) / 2)));
 }
 
 /** The landmarks that get a flag, the most important kind first. */
@@ -121,8 +130,8 @@ export function Flags({ landmarks, view, width, moment, onChoose }: FlagsProps):
   );
 }
 
-/** Explains the colours that are in use. */
-export function Legend({ backups }: { backups: Backups }): JSX.Element {
+/** Explains the colours that are in use. `isExact` says whether each write is drawn at its own time. */
+export function Legend({ backups, isExact }: { backups: Backups; isExact: boolean }): JSX.Element {
   const { store, changes } = backups;
   const recent = recentSpan(backups);
   const isArchived = recent && archivedSpans(backups).some(({ from, to }) => from <= recent.from && recent.to <= to + SECOND);
@@ -132,13 +141,14 @@ export function Legend({ backups }: { backups: Backups }): JSX.Element {
     ['kept', 'Kept state', store?.kept.length],
     ['full', 'Full backup', store?.full_backups.length],
     ['gap', 'Gap', store?.gaps.length],
-    ['unknown', 'Unknown', store?.error],
+    ['unknown', 'Unknown', store?.error || breaks(backups).length],
     ['written', 'Rows written', changes],
     ['deleted', 'Rows deleted', changes],
   ];
   return (
     <p class="legend">
       {entries.map(([kind, text, isUsed]) => !!isUsed && <span key={kind}><i class={kind} /> {text}</span>)}
+      {!isExact && !!changes?.periods.length && <span>Bars are averages, except for the largest writes</span>}
     </p>
   );
 }

@@ -1,8 +1,8 @@
 import { Bookmark, Download, GitCompareArrows, SquareTerminal, Table2, Undo2, X } from 'lucide-preact';
 import type { JSX } from 'preact';
 import { useState } from 'preact/hooks';
-import { type Backups, isRestorable, type Store } from '../backup/backups';
-import { NameForm } from '../backup/named-points';
+import type { Source } from '../api';
+import { type Backups, isRestorable } from '../backup/backups';
 import { browseUrl } from '../browse/view';
 import { dayAndClock, lengthOfTime, sentence } from '../format';
 import { useLoaded } from '../hooks';
@@ -10,8 +10,9 @@ import type { Permissions } from '../permissions';
 import { type RecoveryPoint, restoreUrl } from '../recovery-point';
 import { Loading, Notice } from '../ui';
 import { target, type Write } from '../writes';
-import { fetchAround } from './log';
-import type { Moment } from './moment';
+import { type Around, fetchAround, NEIGHBOURS } from './log';
+import { type Moment, momentUrl } from './moment';
+import { Naming } from './naming';
 import { WritesAround } from './writes-around';
 
 interface Props {
@@ -28,7 +29,16 @@ interface Props {
 export function MomentPanel({ backups, moment, permissions: { may, lacks }, onChoose, onQuery, onUndo, onNamed }: Props): JSX.Element {
   const now = Date.parse(backups.now);
   const [isNaming, setNaming] = useState(false);
-  const around = useLoaded(may('query') ? ({ signal }) => fetchAround(moment, now, signal) : undefined, [moment]);
+  // New writes matter only while the list has room for them.
+  const [fullMoment, setFullMoment] = useState({ url: '', lastWrite: '' });
+  const url = momentUrl(moment);
+  const lastWrite = fullMoment.url === url ? fullMoment.lastWrite : (backups.changes?.periods.at(-1)?.to ?? '');
+  const load = async ({ signal }: Source): Promise<Around> => {
+    const found = await fetchAround(moment, now, signal);
+    if (found.after?.length === NEIGHBOURS && !signal?.aborted) setFullMoment({ url, lastWrite });
+    return found;
+  };
+  const around = useLoaded(may('query') ? load : undefined, [url, lastWrite]);
   const isLoading = may('query') && !around.value && !around.error;
   const write = around.value?.after?.find(({ index }) => index === moment.write);
   const time = new Date(moment.time).toISOString();
@@ -36,6 +46,7 @@ export function MomentPanel({ backups, moment, permissions: { may, lacks }, onCh
   const undo = write && target(write);
   const isNamed = backups.store?.points?.some(({ name }) => name === moment.at);
   const title = moment.write ? 'Right before the write on' : isNamed ? `${moment.at}, from` : moment.at ? 'The kept state of' : 'The database on';
+  const isDoubtful = !moment.at && !write?.before && isRestorable(backups, moment.time) === undefined;
   const isPending = isLoading && !!moment.write;
   const close = (): void => {
     // The focused button disappears with this panel.
@@ -55,7 +66,7 @@ export function MomentPanel({ backups, moment, permissions: { may, lacks }, onCh
           </button>
         </header>
         {isPending && <Loading>Looking for the write …</Loading>}
-        {!isPending && !point && <Notice tone="warning">{whyNot(backups, moment)}</Notice>}
+        {!isPending && (!point || isDoubtful) && <Notice tone="warning">{whyNot(backups, moment)}</Notice>}
         {!isPending && point && (
           <div class="actions">
             {undo && may('timeTravel') && (
@@ -88,7 +99,7 @@ export function MomentPanel({ backups, moment, permissions: { may, lacks }, onCh
             )}
           </div>
         )}
-        {point && isNaming && !isNamed && backups.store && <Naming store={backups.store} moment={moment} onDone={onNamed} />}
+        {point && isNaming && !isNamed && backups.store && <Naming store={backups.store} moment={moment} around={around.latest} onDone={onNamed} />}
         {point && lacks('restore') && (
           <Notice tone="neutral">
             {lacks('timeTravel') ? `To look at this state, your user needs ${lacks('timeTravel')}. ` : ''}
@@ -100,28 +111,9 @@ export function MomentPanel({ backups, moment, permissions: { may, lacks }, onCh
         {isLoading && !around.latest && <Loading>Reading the writes around it …</Loading>}
         {around.error && <Notice tone="bad">{sentence(around.error)}</Notice>}
         {/* The old list stays while the next one loads, so that its button keeps the focus. */}
-        {around.latest && !around.error && <WritesAround around={around.latest} moment={moment} chosen={write} onChoose={onChoose} />}
+        {around.latest && !around.error && <WritesAround around={around.latest} moment={moment} backups={backups} chosen={write} onChoose={onChoose} />}
       </div>
     </section>
-  );
-}
-
-/** Offers a name for the last base backup up to a moment. The store can't keep any other past state for ever. */
-function Naming({ store, moment, onDone }: { store: Store; moment: Moment; onDone: () => void }): JSX.Element {
-  const last = moment.write ? moment.time - 1 : moment.time;
-  const base = [...store.kept, ...store.base_backups].findLast(({ time }) => Date.parse(time) <= last);
-  if (!base) return <Notice tone="neutral">Only a base backup can get a name, and there is none before this moment.</Notice>;
-  const time = Date.parse(base.time);
-  return (
-    <>
-      {time < moment.time && (
-        <p class="hint">
-          Only a base backup can get a name. The last one before this moment is from <b>{dayAndClock(time)}</b>, which is{' '}
-          {lengthOfTime((moment.time - time) / 1000, Math.ceil)} earlier. To keep exactly this moment, download it.
-        </p>
-      )}
-      <NameForm key={base.at} at={base.at} onDone={onDone} />
-    </>
   );
 }
 
@@ -135,10 +127,15 @@ function pointAt(backups: Backups, moment: Moment, write?: Write): RecoveryPoint
   return isRestorable(backups, last) === false ? undefined : { at: new Date(last).toISOString(), time, isBefore: !!moment.write };
 }
 
-function whyNot({ now, store }: Backups, { time }: Moment): string {
+function whyNot(backups: Backups, { time }: Moment): string {
+  const { now, store } = backups;
   if (time > Date.parse(now)) return 'This moment is after the end of the timeline.';
   if (store?.gaps.some(({ from, to }) => Date.parse(from) <= time && time <= Date.parse(to))) {
-    return "This moment can't be restored, because it lies in a gap of the log archive. Choose one beside the gap.";
+    return 'This moment is probably lost, because it lies in a gap of the log archive. Only its first states may be left.';
+  }
+  if (store?.error) return "This moment needs the store, which can't be read now.";
+  if (isRestorable(backups, time) === undefined) {
+    return 'The log archive is interrupted around here. This moment can be restored only if it is before the last upload, so try it.';
   }
   return "This moment can't be restored. Choose one on the green band, a kept state or a named point.";
 }

@@ -132,7 +132,7 @@ function uncountedUntil(backups: Backups): number {
 function describe(backups: Backups, moment: Moment | Landmark): string {
   if ('label' in moment) return moment.label;
   const isPossible = isRestorable(backups, moment.time);
-  return isPossible === undefined ? 'The store is unreadable' : isPossible ? 'Can be restored' : "Can't be restored";
+  return isPossible === undefined ? 'May not be restorable' : isPossible ? 'Can be restored' : "Can't be restored";
 }
 
 function Counts({ bar }: { bar?: Bar }): JSX.Element | null {

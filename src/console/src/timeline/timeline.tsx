@@ -3,20 +3,23 @@ import type { ComponentChildren, JSX } from 'preact';
 import { useEffect, useId, useMemo, useState } from 'preact/hooks';
 import type { Backups, Period, Span } from '../backup/backups';
 import { clock, day, dayAndClock } from '../format';
-import { useEffectEvent, useLoaded } from '../hooks';
+import { useEffectEvent } from '../hooks';
 import { TimeInput } from '../recovery-point';
 import { Card } from '../ui';
 import { landmarksOf } from './landmarks';
-import { fetchDetails, hasFewWrites } from './log';
 import { Legend } from './marks';
 import type { Moment } from './moment';
 import { Surface } from './surface';
+import { useDetails } from './use-details';
 import { contains, DAY, everything, firstView, HOUR, latest, lengthOf, type Move, moved, placeOf, YEAR } from './view';
 
 const LENGTHS = { Hour: HOUR, Day: DAY, Week: 7 * DAY, Month: 30 * DAY, Year: YEAR };
 
 /** What the user has asked to see. A length, and `all`, keep up with the present. */
 type Zoom = Span | number | 'all';
+
+/** The zoom outlasts the page, so that Back from a chosen moment returns to the same view. */
+let lastZoom: Zoom | undefined;
 
 const NO_PERIODS: Period[] = [];
 
@@ -31,7 +34,10 @@ interface Props {
 
 /** Shows what can be restored and how many rows have changed, and lets the user choose a moment. */
 export function Timeline({ backups, moment, onChoose, onRefresh, children }: Props): JSX.Element {
-  const [zoom, setZoom] = useState<Zoom>();
+  const [zoom, setZoom] = useState(moment && lastZoom);
+  useEffect(() => {
+    lastZoom = zoom;
+  }, [zoom]);
   const helpId = useId();
   const now = Date.parse(backups.now);
   const all = everything(backups);
@@ -49,12 +55,7 @@ export function Timeline({ backups, moment, onChoose, onRefresh, children }: Pro
   useEffect(() => reveal(), [moment?.time]);
 
   const counted = backups.changes?.periods ?? NO_PERIODS;
-  const isDetailed = zoom !== undefined && !!backups.changes && hasFewWrites(counted, view);
-  const { latest: fetched } = useLoaded(
-    isDetailed ? async ({ signal }) => ({ view, periods: await fetchDetails(counted, view, signal) }) : undefined,
-    [view],
-  );
-  const details = fetched && contains(fetched.view, view.from) && contains(fetched.view, view.to) ? fetched.periods : undefined;
+  const details = useDetails(backups, view, zoom !== undefined);
   const landmarks = useMemo(() => landmarksOf(backups, details), [backups, details]);
 
   const controls = (
@@ -98,9 +99,10 @@ export function Timeline({ backups, moment, onChoose, onRefresh, children }: Pro
         onZoom={zoomBy}
         onChoose={onChoose}
       />
-      <Legend backups={backups} />
+      <Legend backups={backups} isExact={!!details} />
       <p id={helpId} class="hint" hidden={!!moment}>
-        <b>Choose a moment</b> to see the database as it was, or to bring rows back. Drag to move, and scroll or pinch to zoom.{' '}
+        <b>Choose a moment</b>
+        {backups.changes && ' to see the database as it was, or to bring rows back'}. Drag to move, and scroll or pinch to zoom.{' '}
         <span class="keys">
           With the keyboard, the left and right arrows choose, plus and minus zoom, and Page Up and Page Down jump between the marks.
         </span>
