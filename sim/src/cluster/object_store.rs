@@ -168,9 +168,9 @@ impl Faults for StoreFaults {
         let is_in_burst = *burst > 0;
         *burst = burst.saturating_sub(1);
         let fate = match () {
-            // A restore starts over after several refusals, so with constant faults it might never finish. If it takes
-            // too long, these faults therefore pause, like all other faults.
-            () if shared.phase() >= Phase::Healed || awaits_data && shared.lacks_writes() => Outcome::Done,
+            // A restore or a backup starts over after several refusals, so with constant faults it might never finish.
+            // If the run waits too long for one, these faults therefore pause, like all other faults.
+            () if shared.phase() >= Phase::Healed || shared.lacks_writes() => Outcome::Done,
             () if self.outage.contains(&clock::elapsed()) && !awaits_data => Outcome::Refused(503),
             () if is_in_burst => Outcome::Refused(403),
             () if drawn >= 1_000 - unanswered => Outcome::Never,
@@ -422,14 +422,14 @@ mod tests {
     }
 
     #[test]
-    fn faults_pause_for_a_restore_that_takes_long() {
+    fn faults_pause_when_a_run_waits_too_long() {
         let drawn = (0..).find_map(|seed| Storage::draw(Random::new(seed))).unwrap();
         let shared = Shared::new(Trace::silent(), 0);
         let store = Store::new(Storage { unanswered: 1_000, has_outages: false, ..drawn }, Random::new(1), &shared);
         for (awaits_data, is_late) in [(false, true), (true, false), (true, true)] {
             shared.history().prepare(0, awaits_data, false);
             shared.set_lacks_writes(is_late);
-            assert_eq!(store.faults.fate("GetObject", NAME) == Outcome::Done, awaits_data && is_late);
+            assert_eq!(store.faults.fate("GetObject", NAME) == Outcome::Done, is_late);
         }
     }
 }
