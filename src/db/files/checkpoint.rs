@@ -209,7 +209,7 @@ impl Database {
 
     /// Whether a background checkpoint is running, or has failed. A failure blocks further checkpoints: after a failed
     /// fsync, a later fsync that succeeds doesn't prove that the data is on the disk.
-    pub(crate) fn is_copying(&self) -> bool {
+    pub fn is_copying(&self) -> bool {
         Arc::strong_count(&self.copy_failed) > 1 || self.copy_failed.load(Ordering::Acquire)
     }
 

@@ -117,6 +117,12 @@ impl Machine {
         })
     }
 
+    /// Whether a checkpoint has begun to change the main file, and has stopped before its end, for example because a
+    /// load began. Until another one ends, the database can't be sent to any node.
+    pub fn has_unfinished_checkpoint(&self) -> bool {
+        !self.database.is_clean() && !self.database.is_copying()
+    }
+
     /// Copies the remaining frames. A long WAL file isn't truncated here, but later in steps.
     fn end_checkpoint(&mut self, progress: &mut Progress) -> Result<Checkpoint, Fault> {
         let keeps_wal = self.has_long_wal()? || self.world.chaos.should_inject("WAL shortened in steps");
@@ -175,5 +181,29 @@ impl Machine {
 
     fn has_long_wal(&self) -> Result<bool, Fault> {
         Ok(self.database.wal_length()? >= LONG_WAL_BYTES)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::machine::fixture::{entry, execute, machine};
+    use rqlite_db::command::{Kind, LoadAbort, LoadBegin};
+
+    #[test]
+    fn a_checkpoint_that_a_load_has_cut_short_is_known_as_unfinished() {
+        let (mut machine, _directory) = machine();
+        machine.apply(entry(1, execute("CREATE TABLE t(v)")), false).unwrap();
+        let mut progress = Progress::new(1);
+        let Step::Copy(background) = machine.continue_checkpoint(&mut progress).unwrap() else { panic!("no copy") };
+        background.copy().unwrap();
+        assert!(!machine.has_unfinished_checkpoint());
+        progress.copied = Some(background);
+        machine.apply(entry(2, Kind::LoadBegin(LoadBegin::default())), false).unwrap();
+        assert!(matches!(machine.continue_checkpoint(&mut progress).unwrap(), Step::Done(Checkpoint::LoadOpen)));
+        machine.apply(entry(3, Kind::LoadAbort(LoadAbort { load_id: 2, reason: String::new() })), false).unwrap();
+        assert!(machine.has_unfinished_checkpoint() && machine.pin_last_checkpoint().unwrap().is_none());
+        machine.checkpoint().unwrap();
+        assert!(!machine.has_unfinished_checkpoint() && machine.pin_last_checkpoint().unwrap().is_some());
     }
 }

@@ -148,7 +148,7 @@ impl Checkpointer {
 
     async fn is_due(&self) -> Result<bool, Fault> {
         let options = &self.options.checkpoint;
-        let (frames, applied, clean, frees_load) = self
+        let (frames, applied, clean, is_needed) = self
             .raft
             .machine
             .call(|machine| {
@@ -156,11 +156,12 @@ impl Checkpointer {
                 let (now, before) = (machine.applied(), machine.last_checkpoint());
                 // The log needs the chunks of a load only until the archive has it.
                 let frees_load = now.unarchived_loads.len() < before.unarchived_loads.len();
-                Ok((machine.wal_frames()?, index(now), index(before), frees_load))
+                let is_needed = frees_load || machine.has_unfinished_checkpoint();
+                Ok((machine.wal_frames()?, index(now), index(before), is_needed))
             })
             .await?;
         let wal_is_due = options.wal_bytes > 0 && frames * PAGE_SIZE >= options.wal_bytes;
-        Ok(wal_is_due || frees_load || applied - clean >= options.entries || self.keeps_too_much())
+        Ok(wal_is_due || is_needed || applied - clean >= options.entries || self.keeps_too_much())
     }
 
     /// Tries to make a checkpoint, step by step.
