@@ -13,7 +13,7 @@ const RQLITE: &str = "associative blob_array compress db_timeout fmt freshness f
 
 /// Parameters that rqlite doesn't have, but that the endpoints which don't take them ignore nevertheless. The words are
 /// so common that existing clients may use them to label their requests.
-const COMMON_WORDS: [&str; 4] = ["name", "user", "address", "force"];
+const COMMON_WORDS: [&str; 5] = ["name", "user", "address", "force", "size"];
 
 /// How similar a name must be to be suggested, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.5;
