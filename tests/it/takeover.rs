@@ -304,6 +304,7 @@ fn take_over_without_sending_the_database(sample: &mut Sample) -> Node {
     sample.nodes[0].spawn();
     late.spawn();
     late.expect_log("rqlite's files are kept in");
+    late.wait_until(|node| node.status("store.db_applied_index").is_u64());
     assert_eq!(late.status("store.db_applied_index"), 0);
     late.kill();
     sample.nodes[0].kill();
