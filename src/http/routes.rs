@@ -99,9 +99,9 @@ fn table() -> Vec<Route> {
             .about("Replaces the database of a cluster with a single node", Database, Nothing),
         Route::new(GET, "/db/log", E::Status, &[Query], log::handle).about("Lists writes, newest first", Nothing, OBJECT),
         Route::new(POST, "/db/open", E::Load, &[P::Restore, Query, History], open::handle).strict()
-            .about("Opens a file or an automatic backup for queries, comparisons and restores", Database, OBJECT),
+            .about("Opens a file or an automatic backup for queries, comparisons and rollbacks", Database, OBJECT),
         Route::new(GET, "/db/compare", E::Status, &[Query, History], compare::handle).strict()
-            .about("Previews what /db/restore would change", Nothing, OBJECT),
+            .about("Previews an undo or a rollback: what /db/restore would change", Nothing, OBJECT),
         Route::new(POST, "/db/restore", E::Load, &[P::Restore, Query, History], restore::handle).strict()
             .about("Rolls back the database or some tables to a recovery point, or undoes one write", Nothing, OBJECT),
 

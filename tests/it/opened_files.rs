@@ -130,7 +130,7 @@ fn a_table_comes_back_from_an_automatic_backup() {
     }
 
     shell(&node, ".compare --backup latest", "orders: rows 2 added\n");
-    shell(&node, ".restore --backup latest orders", "To undo this: .restore --write ");
+    shell(&node, ".restore --backup latest orders", "To undo this: .undo ");
     assert_eq!(node.query(ORDERS).len(), 2);
 }
 
@@ -144,6 +144,6 @@ fn the_shell_restores_a_table_from_a_file() {
     std::fs::write(&file, get(&node, "/db/backup").body).unwrap();
     node.execute("DELETE FROM orders; INSERT INTO \"my items\" VALUES('pen')");
     shell(&node, &format!(".compare --file '{}'", file.display()), "my items: rows 1 removed\n");
-    shell(&node, &format!(".restore --file '{}' orders", file.display()), "To undo this: .restore --write ");
+    shell(&node, &format!(".restore --file '{}' orders", file.display()), "To undo this: .undo ");
     assert_eq!([ORDERS, "SELECT * FROM \"my items\""].map(|sql| node.query(sql).len()), [2, 1]);
 }

@@ -305,7 +305,7 @@ fn time_travel_at_a_terminal() {
     terminal.shows(&prompt);
     assert!(!stub.requests().contains("POST /db/restore"), "{}", stub.requests());
     terminal.types(".restore orders", "Type restore to continue: ");
-    terminal.types("restore", "To undo this: .restore --write 57");
+    terminal.types("restore", "To undo this: .undo 57");
     terminal.shows_prompt();
     assert!(stub.requests().contains("POST /db/restore?at=x%2F8&table=orders "), "{}", stub.requests());
     terminal.exits();

@@ -50,7 +50,7 @@ fn a_mistake_is_undone() {
          SELECT count(*) FROM orders\n.restore --write {write}\nSELECT * FROM orders\n.at {before}\n.compare orders"
     ));
     let hidden = printed.replace(before, "TIMELINE/INDEX").replace(&format!("write {write} "), "write INDEX ");
-    let hidden = regex_lite::Regex::new(r"about [0-9]+ s|--write [0-9]+").unwrap().replace_all(&hidden, "…");
+    let hidden = regex_lite::Regex::new(r"about [0-9]+ s|(\.undo )[0-9]+").unwrap().replace_all(&hidden, "${1}…");
     insta::assert_snapshot!(hidden, @r"
     Queries now show the database as it was at TIMELINE/INDEX. Nothing can be written until .at now
     id|customer
@@ -64,20 +64,20 @@ fn a_mistake_is_undone() {
     orders
     count(*)
     2
-    A restore of write INDEX would change, in …:
+    An undo of write INDEX would change, in …:
       orders: rows 2 added
         + id=1 customer=Ada
         + id=3 customer=Ada
-    Restored.
+    Done.
       orders: rows 2 added
-    To undo this: .restore …
+    To undo this: .undo …
     id|customer
     1|Ada
     2|Bo
     3|Ada
     7|Cleo
     Queries now show the database as it was at TIMELINE/INDEX. Nothing can be written until .at now
-    A restore of orders from TIMELINE/INDEX would change, in …:
+    A rollback of orders to TIMELINE/INDEX would change, in …:
       orders: rows 1 removed
         - id=7 customer=Cleo
     ");
@@ -116,11 +116,11 @@ fn the_shell_waits_until_a_recovery_point_is_restored() {
          Queries now show the database as it was at x/8. Nothing can be written until .at now\n\
          x/8\n\
          1\n\
-         A restore of a, b c from x/8 would change, in about 3 s:\n{change}\
-         A restore of a, b c from x/8 would change, in about 3 s:\n{change}\
-         Restored.\n  a: rows 1 changed\nTo undo this: .restore --write 57\n\
+         A rollback of a, b c to x/8 would change, in about 3 s:\n{change}\
+         A rollback of a, b c to x/8 would change, in about 3 s:\n{change}\
+         Done.\n  a: rows 1 changed\nTo undo this: .undo 57\n\
          now\n\
-         A restore of write 9 would change nothing\n\
+         An undo of write 9 would change nothing\n\
          ERR! line 12: please specify an input file to restore from\n"
     );
     assert_eq!(ran.stdout, wanted);

@@ -46,7 +46,7 @@ pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Re
     let (encoding, name) = names::option(argument, "--encoding");
     let name = names::database_file(name);
     if !name.contains(['.', '/', '-']) && !Path::new(&name).exists() {
-        let hint = "To restore a table, say from when: --at TIME TABLE. To undo a write: --write INDEX";
+        let hint = "To roll back a table: .restore --at TIME TABLE. To undo a write: .undo INDEX";
         return Err(Error::Usage(format!("open {name}: no such file or directory. {hint}")));
     }
     let upload = Upload::open(Path::new(&name)).await?;

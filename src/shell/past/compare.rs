@@ -113,7 +113,7 @@ struct Opened {
 struct RestoreTarget {
     /// The target as a query string.
     parameters: String,
-    /// The target in words.
+    /// The operation and its target in words, as the beginning of a sentence.
     description: String,
 }
 
@@ -148,9 +148,9 @@ impl RestoreTarget {
             let tables = names::list(argument);
             let writes = if write.contains("..") { format!("all writes {write}") } else { format!("write {write}") };
             let description = match tables.join(", ") {
-                names if names.is_empty() => writes,
-                names if is_beside => format!("{names} from before {writes}"),
-                names => format!("{writes} in {names}"),
+                names if names.is_empty() => format!("An undo of {writes}"),
+                names if is_beside => format!("A copy of {names} from before {writes}"),
+                names => format!("An undo of {writes} in {names}"),
             };
             let parameters = format!("write={}{}", escape(&write), parameters(&tables));
             return Ok(RestoreTarget { parameters, description });
@@ -174,10 +174,12 @@ impl RestoreTarget {
         let point = point.ok_or_else(missing)?;
         let tables = names::list(tables);
         let what = if tables.is_empty() { "the database".into() } else { tables.join(", ") };
-        Ok(RestoreTarget {
-            parameters: point.parameter() + &parameters(&tables),
-            description: format!("{what} from {}", point.label),
-        })
+        let description = if is_beside {
+            format!("A copy of {what} from {}", point.label)
+        } else {
+            format!("A rollback of {what} to {}", point.label)
+        };
+        Ok(RestoreTarget { parameters: point.parameter() + &parameters(&tables), description })
     }
 }
 
@@ -251,10 +253,10 @@ pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Re
     let is_partial = kept_schema.is_some() || tables.iter().any(|table| table.kept > 0);
     let lines = describe(&schema, kept_schema.as_ref(), &tables);
     match (undo, is_partial) {
-        (None, false) => session.print("Nothing was left to restore\n"),
+        (None, false) => session.print("Nothing was left to change\n"),
         (None, true) => refuse("no row can go back any more"),
-        (Some(undo), false) => session.print(&format!("Restored.\n{lines}{}", undo_hint(&undo))),
-        (Some(undo), true) => session.print(&format!("Restored in part.\n{lines}{}", undo_hint(&undo))),
+        (Some(undo), false) => session.print(&format!("Done.\n{lines}{}", undo_hint(&undo))),
+        (Some(undo), true) => session.print(&format!("Done in part.\n{lines}{}", undo_hint(&undo))),
     }
 }
 
@@ -283,7 +285,8 @@ fn undo_hint(undo: &str) -> String {
     let mut parameters = form_urlencoded::parse(undo.split_once('?').unwrap_or_default().1.as_bytes());
     let Some((name, value)) = parameters.next() else { return String::new() };
     let tables: Vec<_> = parameters.map(|(_, table)| identifier(&table)).collect();
-    format!("To undo this: {}\n", escape::line(format!(".restore --{name} {value} {}", tables.join(",")).trim_end()))
+    let command = if name == "write" { ".undo".to_string() } else { format!(".restore --{name}") };
+    format!("To undo this: {}\n", escape::line(format!("{command} {value} {}", tables.join(",")).trim_end()))
 }
 
 /// Shows what a restore would change.
@@ -295,11 +298,11 @@ async fn show(session: &mut Session, target: &RestoreTarget) -> Result<Compariso
     let comparison: Comparison = accepted(response).await?.json().await?;
     let lines = comparison.describe();
     if lines.is_empty() {
-        session.print(&format!("A restore of {} would change nothing\n", target.description))?;
+        session.print(&format!("{} would change nothing\n", target.description))?;
         return Ok(comparison);
     }
     let seconds = comparison.seconds.map_or_else(String::new, |seconds| format!(", in about {seconds:.0} s"));
-    session.print(&format!("A restore of {} would change{seconds}:\n{lines}", target.description))?;
+    session.print(&format!("{} would change{seconds}:\n{lines}", target.description))?;
     Ok(comparison)
 }
 
@@ -403,7 +406,7 @@ mod tests {
         ");
         let same: Comparison = serde_json::from_slice(br#"{"at":"x/8","tables":[{"name":"same"}]}"#).unwrap();
         assert_eq!(same.describe(), "");
-        assert_eq!(undo_hint("/db/restore?write=57"), "To undo this: .restore --write 57\n");
+        assert_eq!(undo_hint("/db/restore?write=57"), "To undo this: .undo 57\n");
         assert_eq!(undo_hint("/db/restore?at=9f2c/56"), "To undo this: .restore --at 9f2c/56\n");
         assert_eq!(
             undo_hint("/db/restore?at=file/7&table=a&table=b%20c"),

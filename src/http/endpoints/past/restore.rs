@@ -25,10 +25,10 @@ const MEMORY_FACTOR: usize = 3;
 parameters! {
     pub(crate) struct Restore {
         target: UndoParams,
-        /// All or nothing: refuses the restore if anything would stay as it is. Without it, what has changed since
+        /// All or nothing: refuses the undo or the rollback if anything would stay as it is. Without it, what has changed since
         /// stays, and the rest goes back.
         complete: bool,
-        /// Refuses the restore if other rows would stay than in the comparison that had this value as `conflicts`.
+        /// Refuses the undo or the rollback if other rows would stay than in the comparison that had this value as `conflicts`.
         accept: Option<String>,
     }
 }

@@ -192,7 +192,7 @@ impl Undo {
         permit: impl Send + Sync + 'static,
     ) -> Result<Result<UndoResult, undo::Error>, Error> {
         if !self.executor.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
-            let why = "rows and tables can only be restored once all nodes of the cluster are upgraded";
+            let why = "an undo or a rollback works only once all nodes of the cluster are upgraded";
             return Ok(Err(undo::Error::Invalid(why.into())));
         }
         // Undos run one at a time, so that each sees what the previous one has done. If a client disconnects while it
@@ -240,7 +240,7 @@ impl Undo {
                 return Ok(result);
             }
         }
-        Ok(Err(undo::Error::Refused("others keep writing to what would be restored; try again".into())))
+        Ok(Err(undo::Error::Refused("others keep writing to the rows that would go back; try again".into())))
     }
 
     async fn lock(&self) -> Option<Hold> {
