@@ -74,8 +74,11 @@ fn a_drill_proves_that_the_database_can_be_recovered() {
     let (output, said) = drill(&directory, &["report.json", "rqlite.prom"]);
     assert!(output.status.success(), "{said}");
     let lines: Vec<&str> = said.lines().collect();
-    assert!(lines[0].starts_with("ok      backup: a node has started from db.gz, the state of cluster "), "{said}");
-    assert!(lines[1].starts_with("ok      history: a node has started from the state of timeline "), "{said}");
+    assert!(
+        lines[0].starts_with("ok      full backup: a node has started from db.gz, the state of cluster "),
+        "{said}"
+    );
+    assert!(lines[1].starts_with("ok      log archive: a node has started from the state of timeline "), "{said}");
     assert!(lines[2].starts_with("result  a recovery takes ") && lines.len() == 3, "{said}");
 
     let report: Value = serde_json::from_slice(&fs::read(directory.path().join("report.json")).unwrap()).unwrap();
@@ -100,9 +103,9 @@ fn a_drill_finds_what_is_damaged_or_missing() {
     fs::write(&backup, damaged).unwrap();
     let (output, said) = drill(&directory, &["rqlite.prom"]);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("FAILED  backup: ") && said.contains("db.gz is damaged: "), "{said}");
+    assert!(said.contains("FAILED  full backup: ") && said.contains("db.gz is damaged: "), "{said}");
     // The log archive is still there.
-    assert!(said.contains("\nok      history: ") && said.contains("\nresult  a recovery takes "), "{said}");
+    assert!(said.contains("\nok      log archive: ") && said.contains("\nresult  a recovery takes "), "{said}");
     assert_eq!(metric(&fs::read_to_string(directory.path().join("rqlite.prom")).unwrap(), "success"), 0.0);
 
     fs::remove_file(backup).unwrap();
@@ -113,7 +116,10 @@ fn a_drill_finds_what_is_damaged_or_missing() {
     fs::remove_file(&segments[segments.len() - 2]).unwrap();
     let (output, said) = drill(&directory, &[]);
     assert_eq!(output.status.code(), Some(1), "{said}");
-    assert!(said.contains("FAILED  backup: there is no full backup /") && said.contains("FAILED  history: "), "{said}");
+    assert!(
+        said.contains("FAILED  full backup: there is no full backup /") && said.contains("FAILED  log archive: "),
+        "{said}"
+    );
     assert!(
         said.contains(" is missing\n") && said.contains("result  nothing can be recovered from the store"),
         "{said}"
@@ -128,8 +134,11 @@ fn a_drill_fails_without_backups() {
     let (output, said) = drill(&directory, &[]);
     assert_eq!(output.status.code(), Some(1), "{said}");
     let backup = directory.path().join("backups/db.gz").display().to_string();
-    let no_archive = format!("FAILED  history: there is no log archive of this cluster beside {backup}\n");
-    assert!(said.starts_with(&format!("FAILED  backup: there is no full backup {backup}\n{no_archive}")), "{said}");
+    let no_archive = format!("FAILED  log archive: there is no log archive of this cluster beside {backup}\n");
+    assert!(
+        said.starts_with(&format!("FAILED  full backup: there is no full backup {backup}\n{no_archive}")),
+        "{said}"
+    );
 
     fs::write(config_file(&directory), "{}").unwrap();
     let (output, said) = drill(&directory, &["report.json"]);

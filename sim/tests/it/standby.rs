@@ -221,7 +221,7 @@ fn a_promotion_that_is_refused_for_a_gap_keeps_the_delay() {
         let mut segments = scene.objects.names().into_iter().filter(|(_, name)| name.contains("/log/"));
         scene.objects.remove(BUCKET, &segments.nth_back(1).unwrap().1);
         let (_, refusal) = promote(&mut standby, "").await;
-        assert!(refusal.contains("the rest of the archive can't be read"), "{refusal}");
+        assert!(refusal.contains("the rest of the log archive can't be read"), "{refusal}");
         assert_eq!(standby.read("none").await, Some(Ok(before)));
     });
 }

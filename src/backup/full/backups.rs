@@ -134,7 +134,7 @@ impl AutoBackups {
             match if is_quiet { self.beat_with(view).await } else { self.beat().await } {
                 Ok(choice) if before.is_some_and(|before| before != choice) => self.store_changed.notify_one(),
                 Ok(_) => {}
-                Err(failure) => tracing::debug!("cannot renew the heartbeat: {failure}"),
+                Err(failure) => tracing::debug!("cannot renew the ownership heartbeat: {failure}"),
             }
         }
     }

@@ -26,7 +26,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const OTHER_CLUSTER: &str = "another cluster uses the same settings, or has done so in the last five minutes. If it has stopped, ask \
                              again after that time";
 
-const NO_BASE: &str = "at: a state of the past can be named only if it has a base backup of its own. GET /backups lists \
+const NO_BASE: &str = "at: an earlier recovery point can be named only if it has a base backup of its own. GET /backups lists \
                        these under base_backups and kept";
 
 /// Why a request about names has failed. The messages are written for the client.

@@ -24,9 +24,9 @@ const CONTENT: &[u8] = b"rqlited writes this to find out whether backups will wo
 const LARGE_BYTES: usize = (8 << 20) + 1024;
 
 /// Messages that explain what doesn't work without a permission, for the permissions that many accounts lack.
-const NO_READ: &str = "the account may not read. AutoBackups are made, but not checked, each start uploads one, and a backup of another \
+const NO_READ: &str = "the account may not read. Backups are made, but not checked, each start uploads one, and a backup of another \
                        cluster would be replaced. The log archive and -auto-restore need this permission";
-const NO_LIST: &str = "the account may not list objects. With timestamp, each start uploads a backup, keep removes none, and a restore \
+const NO_LIST: &str = "the account may not list objects. With timestamp, each start uploads a backup, keep removes none, and a recovery \
                        can't find the latest one. The log archive needs this permission";
 const NO_DELETE: &str = "the account may not delete objects, so keep removes nothing. On Google's store, only backups with timestamp \
                          can be made, because replacing an object needs this permission too";

@@ -117,7 +117,7 @@ impl Restore {
                     Err(_) if !self.store.is_leader() => continue,
                     Err(error) => return self.fail(&attempt, Error::Download(error)).await,
                 };
-                recovered.warnings.iter().for_each(|warning| tracing::warn!("auto-restore: {warning}"));
+                recovered.warnings.iter().for_each(|warning| tracing::warn!("recovery (auto-restore): {warning}"));
                 self.bequeath(&attempt, &mut recovered);
                 self.recovered.send_replace(Some(recovered.clone()));
                 match attempt.install(&recovered.path, recovered.provenance, &recovered.origin).await {
@@ -130,7 +130,7 @@ impl Restore {
                     // another leader. The next round finds out.
                     Err(error @ (store::Error::Changed | store::Error::LoadUnknown(_))) => {
                         tracing::warn!(
-                            "auto-restore from {location}: {error}; trying again if the database is still empty"
+                            "recovery (auto-restore) from {location}: {error}; trying again if the database is still empty"
                         );
                         sleep(POLL_INTERVAL).await;
                     }
@@ -218,7 +218,7 @@ impl Restore {
         } else if description.members.is_empty() {
             Ok(Asked::HasNoQuorum)
         } else {
-            tracing::info!("node {id} leads, and restores the backup");
+            tracing::info!("node {id} leads, and recovers the database");
             Ok(Asked::Restores)
         }
     }
@@ -267,13 +267,13 @@ impl Restore {
         let acceptable = if self.settings.continue_on_failure { &alternatives[..] } else { &[] };
         for alternative in acceptable {
             tracing::error!(
-                "auto-restore: {why}; trying an older state, because continue_on_failure is set: {alternative}"
+                "recovery (auto-restore): {why}; trying an older state, because continue_on_failure is set: {alternative}"
             );
             match self
                 .download(attempt, &config::Restore { at: alternative.target.clone(), ..self.settings.clone() })
                 .await
             {
-                Err(why) => tracing::warn!("auto-restore: {why}"),
+                Err(why) => tracing::warn!("recovery (auto-restore): {why}"),
                 downloaded => return downloaded,
             }
         }

@@ -44,7 +44,10 @@ impl Heartbeat {
     pub(super) fn silence_needed(&self, cluster: &str, age: Duration) -> (Duration, &'static str) {
         if self.labels.get(CLUSTER).is_none_or(|holder| holder != cluster) {
             // A cluster that was just recovered waits before it takes the heartbeat over.
-            return ((FREE_AFTER + SILENT_AFTER).saturating_sub(age), "production has no heartbeat of its own yet");
+            return (
+                (FREE_AFTER + SILENT_AFTER).saturating_sub(age),
+                "production has no ownership heartbeat of its own yet",
+            );
         }
         let (silence, why) = match released_after(&self.labels) {
             Some(silence) => (silence, "production's leader has stopped, but another of its nodes may take over"),

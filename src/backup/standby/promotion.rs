@@ -92,7 +92,7 @@ impl Standby {
                 if !wait.is_zero() {
                     let seconds = wait.as_secs() + 1;
                     doubts.raise(format!(
-                        "{why}, so it counts as gone only after {seconds} more seconds without a sign of life"
+                        "{why}, so it counts as gone only after {seconds} more seconds without an ownership heartbeat"
                     ))?;
                 }
             }
@@ -121,7 +121,7 @@ impl Standby {
             match self.read_rest(settings, doubts.is_forced).await {
                 Ok(found) => record = found,
                 Err(error) => {
-                    doubts.raise(format!("the rest of the archive can't be read: {}", self.explain(error)))?
+                    doubts.raise(format!("the rest of the log archive can't be read: {}", self.explain(error)))?
                 }
             }
         }

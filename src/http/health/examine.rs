@@ -172,7 +172,7 @@ fn service(store: &Store, memory: &mut Memory, blocker: Option<String>, has_step
         None => (false, store.consistency().presumed_recovery()),
     };
     if let Some(progress) = recovery.filter(|_| !store.consistency().was_written()) {
-        let text = format!("the backup is being restored: {progress}");
+        let text = format!("the database is being recovered: {progress}");
         let lines = format!("{NOT_READY}: {text}");
         return Some(Problem::new(&kind::STARTING, text).about(Subject::Wait(Wait::Backup)).refusing(lines));
     }
@@ -443,7 +443,8 @@ fn backups(backups: Option<&AutoBackups>) -> Vec<Problem> {
         }),
     );
     let Some(archiver) = backups.archiver() else {
-        let text = "there is no log archive (\"history\"): a restore loses all writes since the last backup";
+        let text =
+            "there is no log archive (the setting \"history\"): a recovery loses all writes since the last full backup";
         found.push(Problem::new(&kind::NO_RECOVERY_WINDOW, text));
         return found;
     };

@@ -67,7 +67,7 @@ fn an_interrupted_recovery_continues_and_its_first_base_backup_is_right() {
                 .is_ok_and(|bytes| bytes.get(first_object.clone()) == file.get(first_object.clone()))
         })
     });
-    assert!(get(&node, "/readyz").text().contains("is being restored: "));
+    assert!(get(&node, "/readyz").text().contains("is being recovered: "));
     node.kill();
     // The object that has arrived isn't needed again.
     site.freeze(&[&objects[0]]);

@@ -102,7 +102,9 @@ pub(crate) async fn past(call: Call, Params(Past { at, wanted }): Params<Past>) 
         && let Some(response) = proxy::forward_patiently(&call, wanted.forwarding, Bytes::new()).await?
     {
         if response.status() == StatusCode::OK && !response.headers().contains_key(AT) {
-            return Err(Failure::Internal(cause("the leader runs an older version, which can't back up the past")));
+            return Err(Failure::Internal(cause(
+                "the leader runs an older version, which can't back up a recovery point",
+            )));
         }
         return relay(&call, response).await;
     }

@@ -218,10 +218,11 @@ fn start_again(program: io::Result<PathBuf>, arguments: Vec<OsString>, full_disk
 
 async fn run(world: rqlite::world::World, config: Config, stopped: watch::Receiver<bool>) -> Result<(), node::Error> {
     let scheme = if config.http_tls.is_some() { "https" } else { "http" };
+    let scheme_flag = if config.http_tls.is_some() { " -s https" } else { "" };
     let announce = move |address: &str| {
         let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
         tracing::info!("node HTTP API available at {scheme}://{address}");
-        tracing::info!("connect using the command-line tool via 'rqlite -H {host} -p {port}'");
+        tracing::info!("connect using the command-line tool via 'rqlite -H {host} -p {port}{scheme_flag}'");
         tracing::info!("the console is at {scheme}://{address}/console/");
     };
     node::run(world, config, stopped, Box::new(announce)).await

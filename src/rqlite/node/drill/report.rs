@@ -60,6 +60,12 @@ impl Check {
 impl fmt::Display for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, recovery, problem } = self;
+        // The names in the JSON report can't change, so only the text has the glossary's terms.
+        let name = match *name {
+            "backup" => "full backup",
+            "history" => "log archive",
+            other => other,
+        };
         if let Some(Recovery { state, took, bytes, .. }) = recovery {
             let size = friendly(*bytes);
             let took = seconds(*took);
@@ -200,8 +206,8 @@ mod tests {
     fn the_newest_state_counts() {
         let shown = report().checks.iter().map(|check| format!("{check}\n")).collect::<String>() + &report().summary();
         insta::assert_snapshot!(shown, @"
-        ok      backup: a node has started from db.gz, in 1.5s; SQLite finds no error in 4.2 MB
-        ok      history: a node has started from timeline x, in 2.25s; SQLite finds no error in 4.2 MB
+        ok      full backup: a node has started from db.gz, in 1.5s; SQLite finds no error in 4.2 MB
+        ok      log archive: a node has started from timeline x, in 2.25s; SQLite finds no error in 4.2 MB
         result  a recovery takes 2.25s; what was written since 1970-01-01T00:14:52Z, 8s before this drill, would be lost
         ");
         let metrics = report().metrics();
@@ -221,12 +227,12 @@ mod tests {
         report.checks[1].problem = Some("a segment is damaged".into());
         assert!(!report.is_ok() && report.metrics().contains("rqlite_drill_success 0"), "{}", report.metrics());
         let shown = report.checks[1].to_string();
-        assert!(shown.ends_with("\nFAILED  history: a segment is damaged"), "{shown}");
+        assert!(shown.ends_with("\nFAILED  log archive: a segment is damaged"), "{shown}");
         // The full backup is intact, but a recovery wouldn't choose it.
         report.recovery = Err("a segment is damaged".into());
         assert_eq!(report.summary(), "result  a recovery fails: a segment is damaged");
         report.checks = vec![Check::failed("backup", "there is no db.gz".into())];
-        assert_eq!(report.checks[0].to_string(), "FAILED  backup: there is no db.gz");
+        assert_eq!(report.checks[0].to_string(), "FAILED  full backup: there is no db.gz");
         assert_eq!(report.summary(), "result  nothing can be recovered from the store");
         assert!(!report.metrics().contains("recovery") && report.json()["loss_seconds"].is_null());
     }

@@ -93,13 +93,13 @@ impl Attempt {
     /// Tells operators what the recovery is doing.
     pub fn report(&self, progress: &str) {
         if self.store.consistency().note_recovery(progress) {
-            tracing::info!("auto-restore: {progress}");
+            tracing::info!("recovery (auto-restore): {progress}");
         }
     }
 
     pub fn report_failure(&self, failure: &str) {
         self.store.consistency().note_recovery(failure);
-        tracing::warn!("auto-restore: {failure}");
+        tracing::warn!("recovery (auto-restore): {failure}");
     }
 
     /// Whether another leader has come further, so that this attempt only takes space.
