@@ -93,7 +93,7 @@ export function Banner({ point, progress, onEnd }: BannerProps) {
         Back to now
       </button>
       <a class="button" href={restoreUrl({ at: point.at })}>
-        Restore to this point …
+        Roll back to this point …
       </a>
     </div>
   );

@@ -149,7 +149,7 @@ export function Restore({ target, write, mayRestore }: Props) {
               )}
               {write?.before && (
                 <a class="button" href={restoreUrl({ at: write.before })}>
-                  Restore to the point before it …
+                  Roll back to the point before it …
                 </a>
               )}
             </p>
@@ -243,7 +243,7 @@ function RestoreForm({ target, comparison, mayRestore, onRestore }: FormProps & 
       }}
     >
       {refusal && <Notice tone="bad">This can't be undone: {withoutWayOut(refusal)}</Notice>}
-      {isNothing && !refusal && <p>There is nothing to restore: no data differs.</p>}
+      {isNothing && !refusal && <p>There is nothing to change: no data differs.</p>}
       {!refusal && <SchemaChanges schema={schema} tense={0} />}
       <ul class="changes" hidden={!!refusal}>
         {tables.map((table) => (
@@ -278,7 +278,7 @@ function RestoreForm({ target, comparison, mayRestore, onRestore }: FormProps & 
           </li>
         )}
       </ul>
-      {isPoint && !isNothing && !isChosen && <p>Choose what to restore.</p>}
+      {isPoint && !isNothing && !isChosen && <p>Choose what to roll back.</p>}
       {keptSchema && <SchemaStays {...keptSchema} />}
       <KeptRows tables={tables} />
       {mayRestore && isPossible && (query.has('write') || kept > 0 || keptSchema) && (
@@ -299,7 +299,7 @@ function RestoreForm({ target, comparison, mayRestore, onRestore }: FormProps & 
       )}
       <p class="bar" hidden={!mayRestore}>
         <button class="main" disabled={!isChosen || typed.trim().toLowerCase() !== confirmation.toLowerCase()}>
-          {query.has('at') ? 'Restore' : 'Undo the write'}
+          {query.has('at') ? 'Roll back' : 'Undo the write'}
         </button>
         {isChosen && <small>This takes about {plural(Math.max(1, Math.round(seconds)), 'second')}, and can be undone.</small>}
       </p>
@@ -312,9 +312,9 @@ function RestoreForm({ target, comparison, mayRestore, onRestore }: FormProps & 
  * includes values that other clients change after the comparison.
  */
 function leaving(kept: number, hasKeptSchema: boolean): string {
-  if (!kept && !hasKeptSchema) return 'If values change meanwhile, leave them and restore the rest.';
+  if (!kept && !hasKeptSchema) return 'If values change meanwhile, leave them and undo the rest.';
   const what = !kept ? 'the schema as it is' : kept === 1 ? 'this row as it is' : `these ${plural(kept, 'row')} as they are`;
-  return `Leave ${what}, and restore the rest. Values that change meanwhile stay too.`;
+  return `Leave ${what}, and undo the rest. Values that change meanwhile stay too.`;
 }
 
 function SchemaStays({ reason, changes }: KeptSchema) {

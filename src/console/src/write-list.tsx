@@ -63,7 +63,7 @@ export function WriteList({ hidden, chosen, timelineWrite, permissions: { may, l
   return (
     <main hidden={hidden}>
       {chosen ? (
-        <PageHeader title={new URLSearchParams(chosen).has('write') ? 'Undo' : 'Compare and restore'} lead="Nothing changes until you confirm." />
+        <PageHeader title={new URLSearchParams(chosen).has('write') ? 'Undo' : 'Compare and roll back'} lead="Nothing changes until you confirm." />
       ) : (
         <PageHeader title="Recent writes" lead="If data is wrong or missing, find the write that caused it, and undo it. Later writes are kept." />
       )}
@@ -81,7 +81,7 @@ export function WriteList({ hidden, chosen, timelineWrite, permissions: { may, l
         {found?.writes.some(({ before }) => !before) && <TooOld />}
         {range && (
           <p>
-            <a href={restoreUrl(range)}>Take back these {found.writes.length} writes, and all between them …</a>
+            <a href={restoreUrl(range)}>Undo these {found.writes.length} writes, and all between them …</a>
           </p>
         )}
         {isList && !found && !error && <Loading>Reading the log …</Loading>}

@@ -83,7 +83,7 @@ export function summary({ kind, statements, undone, tables, bytes: size }: Write
   if (kind === 'undo') {
     const query = new URLSearchParams(undone);
     if (query.has('write')) return `${describeWrites(query)} ${query.get('write')?.includes('..') ? 'were' : 'was'} undone.`;
-    return `${tables ? 'Tables were' : 'The whole database was'} restored from ${local(query.get('at') ?? '')}.`;
+    return `${tables ? 'Tables were' : 'The whole database was'} rolled back to ${local(query.get('at') ?? '')}.`;
   }
   if (kind === 'boot') return 'A file has replaced the whole database.';
   if (kind === 'vacuum') return 'VACUUM compacted the database. No row changed.';

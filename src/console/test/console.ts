@@ -186,9 +186,9 @@ await step('a time-travel query shows old rows, and a table can be restored', as
   await page.getByRole('cell', { name: '5', exact: true }).waitFor();
   await run('DELETE FROM films');
   await page.getByText('attempt to change database via query operation').waitFor();
-  await page.getByRole('link', { name: 'Restore to this point' }).click();
+  await page.getByRole('link', { name: 'Roll back to this point' }).click();
   await page.getByRole('checkbox', { name: 'films' }).check();
-  const button = page.getByRole('button', { name: 'Restore', exact: true });
+  const button = page.getByRole('button', { name: 'Roll back', exact: true });
   assert.equal(await button.isDisabled(), true);
   await page.getByRole('textbox', { name: 'Type films to confirm' }).fill('films');
   await button.click();
@@ -230,11 +230,11 @@ await step('a backup can be restored', async () => {
 
   await page.locator('input[type=file]').setInputFiles({ name: 'shop.sqlite', mimeType: '', buffer: backup });
   await look(page, 'backup-file');
-  await page.getByRole('button', { name: 'Compare, then restore' }).click();
+  await page.getByRole('button', { name: 'Compare, then roll back' }).click();
   await page.getByText(`${count.toLocaleString('en')} rows will come back.`).waitFor();
   await page.getByRole('checkbox', { name: 'orders' }).check();
   await page.getByRole('textbox', { name: 'Type orders to confirm' }).fill('orders');
-  await page.getByRole('button', { name: 'Restore', exact: true }).click();
+  await page.getByRole('button', { name: 'Roll back', exact: true }).click();
   await page.getByText(`${count.toLocaleString('en')} rows came back.`).waitFor();
 
   await execute(follower.url, 'DELETE FROM orders');

@@ -6,7 +6,7 @@ import { stepsOn } from './browser.ts';
 /** `deletion` is the label of the largest deletion. */
 export async function gestures(page: Page, url: string, deletion: string): Promise<void> {
   const step = stepsOn(page);
-  const slider = page.getByRole('slider', { name: 'Moment' });
+  const slider = page.getByRole('slider', { name: 'Recovery point' });
   const period = page.getByRole('region', { name: 'Timeline' }).locator('header p');
   const flag = page.getByRole('button', { name: deletion });
   /** Matches a period of one second: both ends have the same milliseconds. */
@@ -36,7 +36,7 @@ export async function gestures(page: Page, url: string, deletion: string): Promi
     await slider.press('ArrowLeft');
     await page.getByRole('heading', { name: /^The database on/ }).waitFor();
     await slider.press('Escape');
-    await page.getByText('Choose a moment').waitFor();
+    await page.getByText('Choose a recovery point').waitFor();
   });
 
   await step('the wheel zooms from a year to a second, a drag moves, and a click chooses', async () => {
@@ -55,7 +55,7 @@ export async function gestures(page: Page, url: string, deletion: string): Promi
     assert.equal(await slider.getAttribute('aria-valuetext'), 'None is chosen');
     await page.mouse.click(x + 300, y + 100);
     await page.getByRole('link', { name: 'Browse as it was' }).waitFor();
-    await page.getByRole('button', { name: 'Close this moment' }).click();
+    await page.getByRole('button', { name: 'Close this recovery point' }).click();
   });
 
   await step('on a phone, two fingers zoom from a year to a second, one moves, and a tap chooses', async () => {

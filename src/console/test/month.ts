@@ -34,7 +34,7 @@ for (const latency of [0, 50]) {
     };
     await measure('answer and timeline', async () => {
       await page.goto(`${node.url}/console/#/backup`);
-      await Promise.all([page.getByText('to any moment since').waitFor(), page.locator('.plot canvas').waitFor()]);
+      await Promise.all([page.getByText('to any time since').waitFor(), page.locator('.plot canvas').waitFor()]);
     });
     const [route] = await page.evaluate(() => performance.getEntriesByType('resource').filter(({ name }) => name.endsWith('/backups')).map(({ duration }) => duration));
     console.log(`    of which /backups took ${Math.round(route!)} ms`);

@@ -106,7 +106,7 @@ await step('every node gives the same answer, and opening the page asks for neit
   page.on('request', (request) => asked.push(request.url()));
   const answers: string[] = [];
   for (const { url } of nodes) answers.push(await answerOf(url));
-  assert.match(answers[0]!, /You can go back\s+6 days\s+to any moment since/);
+  assert.match(answers[0]!, /You can go back\s+6 days\s+to any time since/);
   assert.equal(new Set(answers).size, 1, answers.join('\n\n'));
   await page.getByText(/^Beside them, the log archive takes [\d.]+ .B in [\d,]+ objects/).waitFor();
   assert.deepEqual(asked.filter((url) => /\/db\/log|[?&]at=/.test(url)), []);
@@ -152,7 +152,7 @@ await stepsOn(reader)('an account that may only read finds the deletion and its 
   await look(reader, 'reader');
   await link(reader, 'Preview the undo').click();
   await reader.getByText(`${first} rows will come back.`).waitFor();
-  assert.equal(await reader.getByRole('button', { name: /Undo|Restore|Copy/ }).count(), 0);
+  assert.equal(await reader.getByRole('button', { name: /Undo|Roll back|Restore|Copy/ }).count(), 0);
   await reader.close();
 });
 
@@ -204,7 +204,7 @@ await step('a table is rolled back to a named point after a confirmation', async
   await page.getByRole('checkbox', { name: 'carts' }).check();
   await page.getByRole('textbox', { name: 'Type carts to confirm' }).fill('carts');
   await look(page, 'roll-back');
-  await page.getByRole('button', { name: 'Restore', exact: true }).click();
+  await page.getByRole('button', { name: 'Roll back', exact: true }).click();
   await page.getByText(/carts: [\d,]+ rows came back/).waitFor();
 });
 

@@ -117,7 +117,7 @@ await step('a loop of deletes is undone at once', async () => {
   await page.getByRole('link', { name: 'All writes' }).click();
   await page.getByRole('button', { name: 'DELETE', exact: true }).click();
   await page.getByRole('textbox', { name: 'Table' }).fill('products');
-  await page.getByRole('link', { name: 'Take back these 3 writes' }).click();
+  await page.getByRole('link', { name: 'Undo these 3 writes' }).click();
   await page.getByRole('button', { name: 'Undo the write' }).click();
   await page.getByText('3 rows came back.').waitFor();
   assert.equal(await value('SELECT min(name) FROM users'), 3);
@@ -149,7 +149,7 @@ await step('a state gets a name, and is restored by it', async () => {
   await page.getByRole('link', { name: 'Look at it' }).waitFor();
   await look(page, 'names');
   await execute(other.url, 'DROP TABLE t');
-  await page.getByRole('link', { name: 'Restore …', exact: true }).click();
+  await page.getByRole('link', { name: 'Roll back …', exact: true }).click();
   await page.getByText('before-v2').first().waitFor();
   await page.getByRole('cell', { name: '7', exact: true }).waitFor({ state: 'attached' });
   await page.goto(`${other.url}/console/#/backup`);

@@ -74,7 +74,7 @@ export function LoadFile({ isSingleNode, dropped, onTaken, mayCompare, mayLoad, 
           <p class="bar">
             {mayCompare && (
               <button type="button" class="main" disabled={isRunning} onClick={() => open(file)}>
-                Compare, then restore …
+                Compare, then roll back …
               </button>
             )}
             {mayLoad && (

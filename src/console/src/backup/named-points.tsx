@@ -39,7 +39,7 @@ export function NamedPoints({ points, permissions: { may }, onChange }: Props): 
                   Look at it
                 </a>
                 <a class="button" href={restoreUrl({ at: name })}>
-                  {may('restore') ? 'Restore …' : 'Compare'}
+                  {may('restore') ? 'Roll back …' : 'Compare'}
                 </a>
               </>
             )}

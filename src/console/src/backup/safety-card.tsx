@@ -60,7 +60,7 @@ export function TurnOn(): JSX.Element {
       <p>To turn backups on, restart each node with this flag:</p>
       <Snippet>-backup s3://BUCKET/PATH</Snippet>
       <small>
-        It also takes <code>gs://</code>, <code>az://</code> or a directory. You can then go back to any moment of the last seven days.
+        It also takes <code>gs://</code>, <code>az://</code> or a directory. You can then go back to any time in the last seven days.
       </small>
     </div>
   );
@@ -83,8 +83,8 @@ function unknown(error: string): Verdict {
 }
 
 const PRODUCTION: Record<Standby['production'], Fact> = {
-  writing: ['Production was', 'writing', 'at its last sign of life. A failure shows only after 75 seconds.'],
-  idle: ['Production was', 'idle', 'at its last sign of life. A failure shows only after 75 seconds.'],
+  writing: ['Production was', 'writing', 'at its last ownership heartbeat. A failure shows only after 75 seconds.'],
+  idle: ['Production was', 'idle', 'at its last ownership heartbeat. A failure shows only after 75 seconds.'],
   stopped: ['Production has', 'stopped', 'with a shutdown.'],
   silent: ['Production is', 'silent', "so it is dead, or can't reach the store."],
   unknown: ['Production is', 'in an unknown state', "because this standby can't read the store."],

@@ -26,7 +26,7 @@ const PROBLEMS: [kind: string, tone: Tone, headline: string][] = [
   ['backups_fail', 'bad', 'Backups are failing.'],
   ['backups_behind', 'warning', 'Backups are falling behind.'],
   ['backup_checks_fail', 'warning', "The backups can't be checked."],
-  ['archive_gap', 'warning', 'A part of the past is lost.'],
+  ['archive_gap', 'warning', 'Some recovery points are lost.'],
 ];
 
 /** The age of an unsaved write from which a log archive counts as late, unless its interval is longer. */
@@ -63,7 +63,7 @@ export function assess(backups: Backups, leader?: Member): Safety {
     if (isEmpty) return ['neutral', isWritten ? 'The first backup is on its way.' : 'Backups begin with the first write.'];
     if (lacksArchive) return ['warning', 'The store has no log archive.'];
     if (store.check_error) return ['warning', 'The last check of the backups has failed.'];
-    if (store.gaps.length) return ['warning', 'A part of the past is lost.'];
+    if (store.gaps.length) return ['warning', 'Some recovery points are lost.'];
     if (!store.has_archive && unsaved) return ['neutral', 'Your data is backed up, except for the newest writes.'];
     if (unsaved > LATE_SECONDS) return ['warning', 'The newest writes are not backed up yet.'];
     return store.checked_at ? ['good', 'Your data is safe.'] : ['neutral', 'Your data is backed up, but not checked yet.'];
@@ -104,7 +104,7 @@ function reach(backups: Backups, store: Store): Fact {
     const holes = [...(gaps ? [plural(gaps, 'gap')] : []), ...(breaks > 0 ? [plural(breaks, 'interruption')] : [])].join(' and ');
     const older = kept.filter(({ time }) => Date.parse(time) < from).length;
     const rest = `${holes && `, except in ${holes}`}${older ? `, and to ${plural(older, 'older state')}` : ''}`;
-    return ['You can go back', ago(backups, from), `to any moment since ${dayAndClock(from, 'minute')}${rest}.`];
+    return ['You can go back', ago(backups, from), `to any time since ${dayAndClock(from, 'minute')}${rest}.`];
   }
   if (!count) return recentReach(backups);
   const newest = full[0]?.time ? `${count > 1 ? 'the newest ' : ''}from ${dayAndClock(Date.parse(full[0].time), 'minute')}` : 'in the store';

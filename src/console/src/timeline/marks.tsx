@@ -136,7 +136,7 @@ export function Legend({ backups, isExact }: { backups: Backups; isExact: boolea
   const recent = recentSpan(backups);
   const isArchived = recent && archivedSpans(backups).some(({ from, to }) => from <= recent.from && recent.to <= to + SECOND);
   const entries: [kind: string, text: string, isUsed: unknown][] = [
-    ['archived', 'Any moment can be restored', store?.ranges.length],
+    ['archived', 'Any time can be restored', store?.ranges.length],
     ['recent', "Only on this node's disk", recent && !isArchived],
     ['kept', 'Kept state', store?.kept.length],
     ['full', 'Full backup', store?.full_backups.length],

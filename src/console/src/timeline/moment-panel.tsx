@@ -54,14 +54,14 @@ export function MomentPanel({ backups, moment, permissions: { may, lacks }, onCh
     onChoose();
   };
   return (
-    <section class="moment" aria-label="The chosen moment">
+    <section class="moment" aria-label="The chosen recovery point">
       <div>
         <header>
           <h3>
             <small>{title}</small> <time dateTime={time}>{dayAndClock(moment.time)}</time>{' '}
             {moment.time <= now && <small>{lengthOfTime((now - moment.time) / 1000)} ago</small>}
           </h3>
-          <button type="button" class="icon" aria-label="Close this moment" onClick={close}>
+          <button type="button" class="icon" aria-label="Close this recovery point" onClick={close}>
             <X />
           </button>
         </header>
@@ -129,13 +129,13 @@ function pointAt(backups: Backups, moment: Moment, write?: Write): RecoveryPoint
 
 function whyNot(backups: Backups, { time }: Moment): string {
   const { now, store } = backups;
-  if (time > Date.parse(now)) return 'This moment is after the end of the timeline.';
+  if (time > Date.parse(now)) return 'This time is after the end of the timeline.';
   if (store?.gaps.some(({ from, to }) => Date.parse(from) <= time && time <= Date.parse(to))) {
-    return 'This moment is probably lost, because it lies in a gap of the log archive. Only its first states may be left.';
+    return 'This recovery point is probably lost, because it lies in a gap of the log archive. Only its first states may be left.';
   }
-  if (store?.error) return "This moment needs the store, which can't be read now.";
+  if (store?.error) return "This recovery point needs the store, which can't be read now.";
   if (isRestorable(backups, time) === undefined) {
-    return 'The log archive is interrupted around here. This moment can be restored only if it is before the last upload, so try it.';
+    return 'The log archive is interrupted around here. This recovery point can be restored only if it is before the last upload, so try it.';
   }
-  return "This moment can't be restored. Choose one on the green band, a kept state or a named point.";
+  return "This recovery point can't be restored. Choose one on the green band, a kept state or a named recovery point.";
 }

@@ -90,7 +90,7 @@ export function Surface({ backups, periods, landmarks, view, moment, helpId, onM
       <div
         role="slider"
         tabIndex={0}
-        aria-label="Moment"
+        aria-label="Recovery point"
         aria-describedby={helpId}
         aria-valuemin={Math.round(Math.min(from, time))}
         aria-valuemax={Math.max(now, time)}

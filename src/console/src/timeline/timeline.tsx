@@ -101,7 +101,7 @@ export function Timeline({ backups, moment, onChoose, onRefresh, children }: Pro
       />
       <Legend backups={backups} isExact={!!details} />
       <p id={helpId} class="hint" hidden={!!moment}>
-        <b>Choose a moment</b>
+        <b>Choose a recovery point</b>
         {backups.changes && ' to see the database as it was, or to bring rows back'}. Drag to move, and scroll or pinch to zoom.{' '}
         <span class="keys">
           With the keyboard, the left and right arrows choose, plus and minus zoom, and Page Up and Page Down jump between the marks.

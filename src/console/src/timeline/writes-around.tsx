@@ -34,7 +34,7 @@ export function WritesAround({ around: { before, after }, moment, backups, chose
   };
   const here = (
     <li key="here" class="here">
-      The chosen moment
+      The chosen recovery point
     </li>
   );
   return (
