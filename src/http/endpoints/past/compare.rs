@@ -32,7 +32,8 @@ pub(crate) const NO_BODY: &str = "this endpoint takes no body; its parameters be
 parameters! {
     /// What `/db/compare` and `/db/restore` take.
     pub(crate) struct UndoParams {
-        /// The recovery point to roll back to: a time, `TIMELINE/INDEX`, or a name from `/recovery-points` or `/db/open`.
+        /// The recovery point to roll back to: a time, `TIMELINE/INDEX`, or a name from `/recovery-points` or
+        /// `/db/open`.
         at: Option<String>,
         /// The write to undo, by its index in `/db/log`. `57.2` is the second of the queued requests in write 57, and
         /// `57..90` means all writes from 57 to 90.

@@ -25,10 +25,11 @@ const MEMORY_FACTOR: usize = 3;
 parameters! {
     pub(crate) struct Restore {
         target: UndoParams,
-        /// All or nothing: refuses the undo or the rollback if anything would stay as it is. Without it, what has changed since
-        /// stays, and the rest goes back.
+        /// All or nothing: refuses the undo or the rollback if anything would stay as it is. Without it, what has
+        /// changed since stays, and the rest goes back.
         complete: bool,
-        /// Refuses the undo or the rollback if other rows would stay than in the comparison that had this value as `conflicts`.
+        /// Refuses the undo or the rollback if other rows would stay than in the comparison that had this value as
+        /// `conflicts`.
         accept: Option<String>,
     }
 }
