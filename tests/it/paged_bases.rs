@@ -128,7 +128,10 @@ fn a_lost_or_damaged_object_is_healed_from_the_local_file() {
             0 => site.store.objects.remove(bucket, key),
             _ => site.store.objects.put(bucket, key, body, Default::default()),
         }
-        eventually("the gap is reported", || site.node.log().contains(&format!("the log archive has a gap: {key}")));
+        // The wording depends on whether the listing or the read that follows it misses the object.
+        eventually("the gap is reported", || {
+            site.node.log().lines().any(|line| line.contains("the log archive has a gap: ") && line.contains(key))
+        });
         // Here every entry is followed by a base backup, so a new base backup may still be from before the gap was
         // reported. Wait for one that can be restored.
         eventually("the object is replaced", || {
