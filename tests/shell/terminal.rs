@@ -308,6 +308,11 @@ fn time_travel_at_a_terminal() {
     terminal.types("restore", "To undo this: .undo 57");
     terminal.shows_prompt();
     assert!(stub.requests().contains("POST /db/restore?at=x%2F8&table=orders "), "{}", stub.requests());
+    for word in ["undo", "restore"] {
+        terminal.types(".undo 56", "Type undo to continue: ");
+        terminal.types(word, "To undo this: .undo 57");
+        terminal.shows_prompt();
+    }
     terminal.exits();
 }
 

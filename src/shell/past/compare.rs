@@ -22,9 +22,10 @@ use crate::terminal::confirm::confirm_by_word;
 use rqlite_base::escape;
 use rqlite_base::sql::identifier;
 
-/// The word that the user types to confirm a restore. `PARTIAL` confirms a restore that leaves some changes in place.
-const CONFIRMATION: &str = "restore";
-const PARTIAL: &str = "partial";
+/// The words that confirm an undo, any other `.restore`, and one that leaves some changes in place.
+const UNDO: &[&str] = &["undo", "restore"];
+const RESTORE: &[&str] = &["restore"];
+const PARTIAL: &[&str] = &["partial"];
 
 /// Maximum number of rows that are listed for a table because they can't be reverted.
 const KEPT_ROWS_MAX: usize = 20;
@@ -115,6 +116,7 @@ struct RestoreTarget {
     parameters: String,
     /// The operation and its target in words, as the beginning of a sentence.
     description: String,
+    confirmation: &'static [&'static str],
 }
 
 impl RestoreTarget {
@@ -153,7 +155,7 @@ impl RestoreTarget {
                 names => format!("An undo of {writes} in {names}"),
             };
             let parameters = format!("write={}{}", escape(&write), parameters(&tables));
-            return Ok(RestoreTarget { parameters, description });
+            return Ok(RestoreTarget { parameters, description, confirmation: if is_beside { RESTORE } else { UNDO } });
         }
         let (point, tables) = match ["--at", "--file", "--backup"].map(|name| names::option(argument, name)) {
             [(Some(at), tables), ..] => (Some(RecoveryPoint::parse(&at, &Local::now())?), tables),
@@ -179,7 +181,7 @@ impl RestoreTarget {
         } else {
             format!("A rollback of {what} to {}", point.label)
         };
-        Ok(RestoreTarget { parameters: point.parameter() + &parameters(&tables), description })
+        Ok(RestoreTarget { parameters: point.parameter() + &parameters(&tables), description, confirmation: RESTORE })
     }
 }
 
@@ -226,7 +228,7 @@ pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Re
         (Some(why), _) => return refuse(&for_shell(why)),
         (None, None) if !changes_something => return Ok(()),
         (None, _) if !changes_something => return refuse(&format!("no row can go back. {WAY_OUT}")),
-        (None, None) if session.behaviour.confirms => confirm_by_word(&warning, CONFIRMATION)?,
+        (None, None) if session.behaviour.confirms => confirm_by_word(&warning, target.confirmation)?,
         (None, Some(staying)) if session.behaviour.confirms => {
             confirm_by_word(&format!("{warning} {staying}, and neither can what changes meanwhile."), PARTIAL)?
         }

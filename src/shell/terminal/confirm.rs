@@ -30,9 +30,10 @@ pub(crate) fn confirm(question: &str) -> Result<(), Error> {
     prompt(&format!("{question} [y/N] "), |typed| matches!(typed, "y" | "Y" | "yes" | "Yes" | "YES"))
 }
 
-/// Fails unless the user types `word`.
-pub(crate) fn confirm_by_word(warning: &str, word: &str) -> Result<(), Error> {
-    prompt(&format!("{warning} Type {word} to continue: "), |typed| typed.eq_ignore_ascii_case(word))
+/// Fails unless the user types one of the `words`. The prompt asks for the first.
+pub(crate) fn confirm_by_word(warning: &str, words: &[&str]) -> Result<(), Error> {
+    let question = format!("{warning} Type {} to continue: ", words[0]);
+    prompt(&question, |typed| words.iter().any(|word| typed.eq_ignore_ascii_case(word)))
 }
 
 fn prompt(question: &str, confirms: impl Fn(&str) -> bool) -> Result<(), Error> {
