@@ -39,7 +39,7 @@ export interface Status {
   auto_backups?: {
     /** Older nodes omit this field. */
     age_of_unsaved_writes?: string;
-    history?: { last_error: string; proved_up_to: string };
+    history?: { complete_at: string; last_error: string; proved_up_to: string };
     last_error: string;
     last_upload_age: string;
     /** Whether a recovery would take this cluster. Only the leader knows. */

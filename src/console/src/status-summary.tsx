@@ -11,7 +11,8 @@ interface Props {
 /** Shows the most important values of a node's `/status` in plain words. */
 export function StatusSummary({ status: { build, node, store = {}, auto_backups: backups }, freeBytes }: Props) {
   const { raft, sqlite3, leader } = store;
-  const proved = backups?.history?.proved_up_to;
+  // The server writes an unknown time as the year 1.
+  const known = (time?: string) => (time && !time.startsWith('0001') ? local(time) : undefined);
   const entry = (index: number) => index.toLocaleString('en');
   const facts: Record<string, string | undefined> = {
     Node: store.node_id,
@@ -26,10 +27,11 @@ export function StatusSummary({ status: { build, node, store = {}, auto_backups:
     Database: sqlite3 && `${bytes(sqlite3.db_size)}, and ${bytes(sqlite3.wal_size)} in the WAL; SQLite ${sqlite3.version}`,
     'Data directory': store.dir && `${store.dir}, ${bytes(store.dir_size ?? 0)}`,
     'Free disk space': freeBytes === undefined ? 'unknown' : bytes(freeBytes),
-    'Automatic backups': backups ? `every ${duration(backups.upload_interval)} to ${backups.upload_destination}` : raft && 'off',
-    'Last backup': backups && age(backups.last_upload_age),
-    'Log archive verified up to': proved && !proved.startsWith('0001') ? local(proved) : undefined,
-    'Last error of a backup': backups?.last_error,
+    'Full backups': backups ? `every ${duration(backups.upload_interval)} to ${backups.upload_destination}` : raft && 'off',
+    'Last full backup': backups && age(backups.last_upload_age),
+    'Log archive complete up to': known(backups?.history?.complete_at),
+    'Log archive verified up to': known(backups?.history?.proved_up_to),
+    'Last error of a full backup': backups?.last_error,
     'Last error of the log archive': backups?.history?.last_error,
   };
   return (
