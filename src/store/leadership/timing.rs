@@ -25,7 +25,8 @@ pub struct Timing {
     pub heartbeat_timeout: Duration,
     /// A candidate waits this long for votes before it asks again. This is at least the heartbeat timeout.
     pub election_timeout: Duration,
-    /// A leader that no quorum has answered for this long stops leading. This is at most the heartbeat timeout.
+    /// A leader that no quorum has answered for this long, plus two round trips, stops leading. This is at most the
+    /// heartbeat timeout.
     pub leader_lease_timeout: Duration,
     /// How often an idle leader sends heartbeats to its followers. Raft also sends them every two fifths of the lease.
     pub commit_timeout: Duration,

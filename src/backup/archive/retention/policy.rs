@@ -25,8 +25,8 @@ pub(crate) struct Policy {
     pub agent: Agent,
     pub keep: Duration,
     pub tiers: Tiers,
-    /// The base backups that have a name. They come from a listing, which is safe: only the newest base backup gets a
-    /// name, so the name is listed long before that base backup expires.
+    /// The base backups that have a name. They come from a listing, which may lag. A base backup that expires just as
+    /// it gets its name stays for the grace period, and a later pass keeps it.
     pub names: NamedBases,
     /// Whether nothing waits for its grace period, because the object store is full or an operator asks.
     pub is_urgent: bool,
