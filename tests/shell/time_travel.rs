@@ -150,7 +150,7 @@ fn undo_takes_the_last_write_that_has_not_failed() {
     );
     let printed = shell(".undo\n.mode list\nSELECT a FROM t");
     assert!(printed.contains("DELETE FROM t") && printed.ends_with("a\n7\n"), "{printed}");
-    let write = printed.split("--write ").nth(1).unwrap().lines().next().unwrap();
+    let write = printed.split("To undo this: .undo ").nth(1).unwrap().lines().next().unwrap();
     assert!(shell(&format!(".undo {write}\n.mode list\nSELECT count(*) FROM t")).ends_with("\n0\n"));
     assert!(shell(".help undo").starts_with(".undo [INDEX]\n"));
 }

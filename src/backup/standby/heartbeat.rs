@@ -46,7 +46,7 @@ impl Heartbeat {
             // A cluster that was just recovered waits before it takes the heartbeat over.
             return (
                 (FREE_AFTER + SILENT_AFTER).saturating_sub(age),
-                "production has no ownership heartbeat of its own yet",
+                "production may be running, but may not have begun its ownership heartbeat yet, as after a recovery",
             );
         }
         let (silence, why) = match released_after(&self.labels) {

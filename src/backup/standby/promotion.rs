@@ -92,7 +92,7 @@ impl Standby {
                 if !wait.is_zero() {
                     let seconds = wait.as_secs() + 1;
                     doubts.raise(format!(
-                        "{why}, so it counts as gone only after {seconds} more seconds without an ownership heartbeat"
+                        "{why}, so it counts as gone only if it stays silent for {seconds} more seconds"
                     ))?;
                 }
             }

@@ -112,11 +112,7 @@ impl Report {
         };
         let lost = match (newest.until, self.lost()) {
             (Some(until), Some(lost)) => {
-                format!(
-                    "what was written since {}, {} before this drill, would be lost",
-                    rfc3339(Some(until)),
-                    seconds(lost)
-                )
+                format!("it brings back all writes up to {}, {} before this drill", rfc3339(Some(until)), seconds(lost))
             }
             _ => "the backup doesn't say how old it is".into(),
         };
@@ -208,7 +204,7 @@ mod tests {
         insta::assert_snapshot!(shown, @"
         ok      full backup: a node has started from db.gz, in 1.5s; SQLite finds no error in 4.2 MB
         ok      log archive: a node has started from timeline x, in 2.25s; SQLite finds no error in 4.2 MB
-        result  a recovery takes 2.25s; what was written since 1970-01-01T00:14:52Z, 8s before this drill, would be lost
+        result  a recovery takes 2.25s; it brings back all writes up to 1970-01-01T00:14:52Z, 8s before this drill
         ");
         let metrics = report().metrics();
         for line in ["success 1", "timestamp_seconds 900.0", "recovery_seconds 2.25", "loss_seconds 8.0"] {
