@@ -79,11 +79,17 @@ impl Observer for RestoreObserver {
 /// Checks that the change at the index `changed` is archived within `delay_max`. That time counts from when the change
 /// was applied, the nodes were `ready`, and their leader had found the end of the timeline. The change may be the last
 /// of the three, because a leader also writes by itself, for example with `-auto-optimize-int`.
-pub async fn check_in_time(world: &World, changed: Index, ready: Duration, delay_max: Duration, shared: &Shared) {
+pub async fn check_in_time(
+    world: &World,
+    changed: Index,
+    ready: Duration,
+    delay_max: impl Fn() -> Duration,
+    shared: &Shared,
+) {
     let Some((_, archived)) = wait_until_archived(world, changed, shared).await else { return };
     let mut history = shared.history();
     let applied = history.applied_at.get(&changed).map_or(Duration::ZERO, |(elapsed, _)| *elapsed);
-    let due = applied.max(ready).max(history.archive_found) + delay_max;
+    let due = applied.max(ready).max(history.archive_found) + delay_max();
     if archived > due {
         history.record_violation(format!(
             "archive: the change at {changed} was archived after {archived:?}, and not by {due:?}"

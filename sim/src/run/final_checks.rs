@@ -34,6 +34,17 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// A read that goes through the log.
 const STRONG_READ: &str = "/db/query?level=strong&q=SELECT%201";
 
+/// Returns a function that tells how long the slowest of the `machines` has spent in fsyncs since this call.
+fn measure_fsyncs(machines: &[Machine]) -> impl Fn() -> Duration {
+    let before: Vec<u64> = machines.iter().map(|machine| machine.disk.syncs()).collect();
+    move || {
+        let spent = |(machine, before): (&Machine, &u64)| {
+            machine.disk.sync_time() * machine.disk.syncs().saturating_sub(*before) as u32
+        };
+        machines.iter().zip(&before).map(spent).max().unwrap_or_default()
+    }
+}
+
 /// Waits until all faults are healed, then checks everything.
 pub async fn check_everything(
     mut client: Client,
@@ -78,6 +89,7 @@ pub async fn check_everything(
         }
     }
     let ready = clock::elapsed();
+    let fsync_time = measure_fsyncs(machines);
     for level in LEVELS {
         let mut answered = false;
         for _ in 0..TRIES {
@@ -98,7 +110,9 @@ pub async fn check_everything(
         if let Some(index) = changed {
             if let Some(every) = store.archive_interval() {
                 let world = machines[0].restorer(&Random::new(index), false, shared);
-                archive::check_in_time(&world, index, ready, 2 * every + options.conditions.round_time(), shared).await;
+                // A round also waits for the checkpoints of others, such as a full backup or a `VACUUM`.
+                let delay_max = || 2 * every + options.conditions.round_time() + fsync_time();
+                archive::check_in_time(&world, index, ready, delay_max, shared).await;
             }
             store.check(index, options, shared).await;
             if store.archive_interval().is_some() {
