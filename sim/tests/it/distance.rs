@@ -46,6 +46,41 @@ fn distant_nodes_with_slow_disks_elect_a_new_leader() {
     script::three_nodes("0..4", FAR_AND_SLOW, |nodes| fail_over(nodes, Duration::from_secs(13)));
 }
 
+/// At this distance the leader never has a lease, so each confirmation of its leadership takes a round trip. The log
+/// archive waits while the manifest is being updated, so an update that changes nothing must not ask for one.
+#[test]
+fn an_update_of_the_manifest_that_changes_nothing_asks_no_distant_node() {
+    const ROUND_TRIP: Duration = Duration::from_millis(600);
+    /// The pause between two updates.
+    const PAUSE: Duration = Duration::from_secs(1);
+    script::with_store("0..1", async |scene: Scene| {
+        let settings = scene.settings(true, NAME, &json!({"interval": "never", "history": {"every": "50ms"}}));
+        let mut nodes = scene.start_three(&settings, BACKUP).await;
+        nodes[0].write().await;
+        let leader = nodes.iter().position(Node::leads).expect("there is a leader");
+        nodes[leader].wait_for_archive().await;
+        nodes[leader].afflict(LastingFault::SlowLinks(ROUND_TRIP), &nodes);
+        sleep(5 * ROUND_TRIP).await;
+
+        let updates = Arc::new(Mutex::new(Vec::new()));
+        let recorded = updates.clone();
+        scene.decide(move |what, key| {
+            if what == "HeadObject" && key.ends_with("/manifest.json") {
+                recorded.lock().push(clock::elapsed());
+            }
+            Some(Outcome::Done)
+        });
+        for _ in 0..5 {
+            nodes[leader].write().await;
+        }
+        let updates = updates.lock();
+        assert!(
+            nodes[leader].leads() && updates.windows(2).any(|pair| pair[1] - pair[0] < PAUSE + ROUND_TRIP),
+            "{updates:?}"
+        );
+    });
+}
+
 /// The leader asks whether a segment exists, compresses the entries, checks that it still leads, and then sends the
 /// segment. That check must not cost a round trip to the other nodes.
 #[test]

@@ -3,7 +3,12 @@
 
 use std::time::Duration;
 
-use crate::script::{self, CALL_TIMEOUT, Pair, VOTER, execute, hand_over, leader_id, retry_get, retry_post, rows};
+use sim::plan::conditions::Conditions;
+use tokio::time::sleep;
+
+use crate::script::{
+    self, CALL_TIMEOUT, Pair, VOTER, execute, expect_success, hand_over, leader_id, retry_get, retry_post, rows,
+};
 
 const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 const TEXT: &str = "CREATE TABLE IF NOT EXISTS t(id);";
@@ -33,7 +38,7 @@ fn a_load_that_begins_late_is_ended() {
         disk.set_slowness(Duration::from_secs(2));
         let load = leader.post("/db/load", format!("{comments}{TEXT}"), Duration::from_secs(60));
         let (given_up, ()) = tokio::join!(load, async {
-            tokio::time::sleep(Duration::from_secs(5)).await;
+            sleep(Duration::from_secs(5)).await;
             turmoil::partition("n1", VOTER);
         });
         assert_ne!(given_up.expect("the node answers").status, 200);
@@ -54,9 +59,9 @@ fn a_load_that_may_still_happen_is_not_called_refused() {
             retry_post(&mut leader, "/db/load", "DROP TABLE IF EXISTS t; CREATE TABLE t(id);").await;
             let load = leader.post("/db/load", "INSERT INTO t VALUES(1);", CALL_TIMEOUT);
             let (answer, ()) = tokio::join!(load, async {
-                tokio::time::sleep(delay).await;
+                sleep(delay).await;
                 turmoil::hold("n1", VOTER);
-                tokio::time::sleep(Duration::from_secs(3)).await;
+                sleep(Duration::from_secs(3)).await;
                 turmoil::release("n1", VOTER);
             });
             let answer = answer.expect("the node answers");
@@ -87,5 +92,49 @@ fn a_load_whose_client_is_gone_runs_to_its_end() {
         disk.set_slowness(Duration::ZERO);
         retry_get(&mut leader, "/db/query?q=SELECT%20*%20FROM%20t").await;
         retry_get(&mut leader, "/db/backup").await;
+    });
+}
+
+/// A checkpoint that has begun to change the main file stops when a load begins. Until another checkpoint ends, the
+/// leader has no database that it could send to a follower.
+#[test]
+fn a_follower_gets_the_database_after_an_aborted_load_has_cut_a_checkpoint_short() {
+    const STEP: Duration = Duration::from_secs(6);
+    script::three_nodes("0..1", Conditions::default(), async |[mut leader, follower, mut absent]| {
+        absent.kill().await;
+        // The log is kept for a follower until it has been away for a while.
+        sleep(Duration::from_secs(40)).await;
+        for value in 2..5 {
+            leader.insert(value).await;
+        }
+        expect_success(&mut leader.client, "/snapshot?trailing_logs=1", "").await;
+
+        // So many pages are synced in one step in the background, and copied in a second one.
+        expect_success(&mut leader.client, "/db/execute", r#"["CREATE TABLE large AS SELECT zeroblob(2000000)"]"#)
+            .await;
+        leader.slow_down("checkpoint", STEP);
+        let mut operator = leader.another_client();
+        let mut loader = leader.another_client();
+        let load = async {
+            sleep(STEP * 3 / 2).await;
+            follower.disk.set_slowness(Duration::from_secs(2));
+            let comments = format!("-- {}\n", "x".repeat(1000)).repeat(12_000);
+            loader.post("/db/load", format!("{comments}{TEXT}"), Duration::from_secs(60)).await
+        };
+        let abort = async {
+            operator.post("/snapshot", "", CALL_TIMEOUT).await.expect("the node answers");
+            turmoil::partition(leader.name(), follower.name());
+        };
+        let (given_up, ()) = tokio::join!(load, abort);
+        assert_ne!(given_up.expect("the node answers").status, 200);
+        leader.speed_up();
+        follower.disk.set_slowness(Duration::ZERO);
+        turmoil::repair(leader.name(), follower.name());
+        let name = leader.name().to_string();
+        hand_over(&mut leader.client, &name).await;
+
+        absent.start().await;
+        sleep(Duration::from_secs(30)).await;
+        absent.wait_for_values(&[1, 2, 3, 4]).await;
     });
 }

@@ -159,3 +159,27 @@ fn a_stale_record_does_not_replace_the_present_one() {
         assert_eq!(second.status("auto_backups.standing").await, "current");
     });
 }
+
+#[test]
+fn a_recovery_takes_the_newest_full_backup_although_no_listing_shows_it() {
+    script::with_store("0..1", async |scene: Scene| {
+        scene.decide(|_, _| Some(Outcome::Done));
+        scene.objects.set_listings(Listings { lag: Duration::from_secs(60), cut_after: None });
+        let mut node = scene.start_first(&json!({"timestamp": true})).await;
+        node.write().await;
+        node.wait_for_backup().await;
+        sleep(Duration::from_secs(61)).await;
+        // The manifest would name the next backup too.
+        scene.decide(|what, key| {
+            Some(if what == "PutObject" && key.ends_with("/manifest.json") {
+                Outcome::Refused(400)
+            } else {
+                Outcome::Done
+            })
+        });
+        node.write().await;
+        node.wait_for_backup().await;
+        node.lose().await;
+        assert_eq!(scene.restored(NAME, &json!({"timestamp": true, "at": "backup"})).await, node.rows);
+    });
+}

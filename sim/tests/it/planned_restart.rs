@@ -221,3 +221,32 @@ fn a_transaction_that_has_seen_nothing_goes_on_under_the_next_leader() {
         leader.wait_for_values(&[1, 2, 3]).await;
     });
 }
+
+/// With these timeouts, a leader looks at its quorum once a second, and has lost it after a fraction of that time.
+#[test]
+fn a_request_waits_for_a_successor_after_a_very_short_leadership() {
+    script::machines(["n1", "n2"], async |mut nodes| {
+        let flags = &["-raft-heartbeat-timeout=10s", "-raft-election-timeout=10s", "-raft-leader-lease-timeout=100ms"];
+        nodes.iter_mut().for_each(|node| node.flags = flags);
+        script::form(&mut nodes).await;
+        turmoil::partition("n1", "n2");
+        sleep(Duration::from_secs(120)).await;
+
+        let terms = nodes[0].terms();
+        turmoil::repair("n1", "n2");
+        nodes[0].wait_for_leader(terms).await;
+        sleep(Duration::from_millis(200)).await;
+        turmoil::partition("n1", "n2");
+        sleep(Duration::from_secs(2)).await;
+
+        let leader = nodes.iter_mut().find(|node| node.leads()).expect("a node has been elected");
+        let began = Instant::now();
+        let answer = leader.client.post("/db/execute?timeout=10s", script::INSERT, CALL_TIMEOUT).await.unwrap();
+        assert!(
+            answer.status == 503 && began.elapsed() >= Duration::from_secs(10),
+            "{:?}: {}",
+            began.elapsed(),
+            answer.text()
+        );
+    });
+}

@@ -18,6 +18,7 @@ use std::time::Duration;
 use bucket::Outcome;
 use serde_json::{Value, json};
 use sim::clients::http::Client;
+use sim::cluster::object_store::BUCKET;
 use sim::random::Random;
 use tokio::time::sleep;
 
@@ -55,6 +56,35 @@ fn a_node_that_joins_has_no_vote_until_the_backup_is_loaded() {
         joiner.wait_for_rows(&first.rows).await;
         sleep(Duration::from_secs(1)).await;
         assert_eq!(joiner.status("store.raft.voter").await, true);
+    });
+}
+
+#[test]
+fn a_stale_answer_that_there_is_no_heartbeat_gives_a_test_copy_no_backup_prefix() {
+    script::with_store("0..1", async |scene: Scene| {
+        scene.decide(|_, _| Some(Outcome::Done));
+        let mut production = scene.start_first(&json!({})).await;
+        production.write().await;
+        production.wait_for_backup().await;
+        production.pause();
+        sleep(Duration::from_secs(1)).await;
+        let heartbeat = || scene.objects.get(BUCKET, &format!("{NAME}.owner/sign")).unwrap().metadata;
+        let of_production = heartbeat();
+
+        let mut copy =
+            scene.start("copy", scene.settings(true, NAME, &json!({})), &["-auto-restore=/backup.json"], 0).await;
+        copy.wait_for_rows(&production.rows).await;
+        // The store denies the heartbeat until the copy acts on that.
+        let mut has_acted = false;
+        scene.decide(move |what, key| {
+            has_acted |= what == "PutObject" && key.ends_with("/sign");
+            let is_stale = what == "HeadObject" && key.ends_with("/sign") && !has_acted;
+            Some(if is_stale { Outcome::Refused(404) } else { Outcome::Done })
+        });
+        copy.flags = BACKUP;
+        copy.start().await;
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(heartbeat(), of_production);
     });
 }
 
