@@ -414,6 +414,15 @@ impl RoleWatcher {
         self.1.find_in(state.committed_membership_config.membership()).is_some()
     }
 
+    /// Whether this node may stand for election. A voter may until its removal is committed: the others may lack that
+    /// entry and still need its vote, which it refuses them because its own log is longer.
+    pub(crate) fn may_stand(&self) -> bool {
+        let state = self.0.borrow_watched();
+        let latest = state.membership_config.membership();
+        let is_removed = self.1.find_in(latest).is_none();
+        self.1.votes_in(if is_removed { state.committed_membership_config.membership() } else { latest })
+    }
+
     /// Waits for the next change. Returns false if Raft has stopped.
     pub async fn next(&mut self) -> bool {
         self.0.changed().await.is_ok()

@@ -9,14 +9,14 @@ use super::types::TypeConfig;
 use rqlite_base::world::runtime::draw_seed;
 
 impl Raft {
-    /// Starts a pre-vote whenever one is due, this node is a voter, and `may_lead` returns true. Returns when Raft
+    /// Starts a pre-vote whenever one is due, this node may stand, and `may_lead` returns true. Returns when Raft
     /// stops.
     pub async fn hold_elections(&self, may_lead: impl Fn() -> bool) {
         let started = Instant::now();
         let mut changes = self.watch_role();
         let mut spread = draw_spread();
         while let Ok(due) = self.next_election(started, spread).await {
-            let due = due.filter(|_| may_lead() && self.name.votes_in(self.state().membership()));
+            let due = due.filter(|_| may_lead() && changes.may_stand());
             if due.is_some_and(|due| due <= Instant::now()) {
                 self.network.elections.note_pre_vote();
                 spread = draw_spread();

@@ -89,3 +89,21 @@ fn a_repeated_join_removes_no_member() {
         assert_eq!([&counters["num_ignored_joins"], &counters["num_removed_before_joins"]], [1, 0]);
     });
 }
+
+/// The other voter still needs the leader's vote, and doesn't get it, because the leader's log is longer. So only the
+/// node that is no member by its own log can be elected.
+#[test]
+fn the_leader_of_two_finishes_its_removal_that_the_other_has_missed() {
+    script::machines(["n1", "n2"], |mut nodes| async move {
+        form(&mut nodes).await;
+        let [leaving, staying] = &mut nodes;
+        staying.kill().await;
+        leaving.call(Method::DELETE, "/remove", r#"{"id": "n1"}"#).await.unwrap_err();
+        leaving.start().await;
+        staying.start().await;
+        staying.insert(2).await;
+        leaving.kill().await;
+        staying.insert(3).await;
+        staying.wait_for_values(&[1, 2, 3]).await;
+    });
+}
