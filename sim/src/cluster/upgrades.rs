@@ -28,23 +28,30 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, shared: Shared) {
         machine.install();
         // Without this restart, the node keeps running the old version until a fault ends its process.
         if random.chance(2, 3) {
-            machine.ask_to_stop();
+            restart(&machine, &shared).await;
         }
     }
     if !last.is_empty() {
-        machines
-            .iter()
-            .filter(|machine| machine.name().starts_with('n') && !machine.is_upgraded())
-            .for_each(Machine::ask_to_stop);
+        for voter in machines.iter().filter(|machine| machine.name().starts_with('n') && !machine.is_upgraded()) {
+            restart(voter, &shared).await;
+        }
         tokio::time::sleep(Duration::from_secs(10)).await;
         last.iter().for_each(Machine::install);
     }
     // A node that joins late may be starting only now, still with the old version. Keep restarting each node until it
     // runs the new version.
     while let Some(machine) = machines.iter().find(|machine| !machine.is_upgraded() && !shared.is_lost()) {
-        machine.ask_to_stop();
+        restart(machine, &shared).await;
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     shared.history().reached.note(Event::AllNodesUpgraded);
     shared.finish_client();
+}
+
+/// Asks the node to stop, as soon as the operator may disturb the cluster. The nemesis starts it again.
+async fn restart(machine: &Machine, shared: &Shared) {
+    while shared.is_quiet() && !shared.is_lost() {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    machine.ask_to_stop();
 }
