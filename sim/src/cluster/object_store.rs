@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use bucket::{Faults, Listings, Objects, Outcome};
 use parking_lot::{Mutex, MutexGuard};
@@ -147,6 +147,8 @@ struct StoreFaults {
     burst: Mutex<u64>,
     /// The cluster whose phases decide when there are faults.
     main: Mutex<Shared>,
+    /// When a node has asked for the object [`NAME`], and what became of that request.
+    heads: Mutex<Vec<(SystemTime, Outcome)>>,
 }
 
 impl Faults for StoreFaults {
@@ -181,6 +183,9 @@ impl Faults for StoreFaults {
             () => Outcome::Done,
         };
         shared.trace.line(format_args!("{HOST} {what} {key} {fate:?}"));
+        if (what, key) == ("HeadObject", NAME) {
+            self.heads.lock().push((SystemTime::now(), fate));
+        }
         let reached = match fate {
             Outcome::Refused(_) => Event::ObjectStoreRefused,
             Outcome::ReplyLost => Event::ObjectStoreAnswerLost,
@@ -220,6 +225,7 @@ impl Store {
             outage,
             burst: Mutex::new(0),
             main: shared.clone().into(),
+            heads: Mutex::default(),
         });
         let objects = Objects::with(faults.clone());
         objects.put(BUCKET, OTHER.0, OTHER.1, BTreeMap::new());

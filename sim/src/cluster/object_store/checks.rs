@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, UNIX_EPOCH};
 
-use bucket::{Name, Object};
+use bucket::{Name, Object, Outcome};
 use rqlite::backup::archive::pages::needed_objects;
 use rqlite::world::Event;
 
@@ -66,8 +66,9 @@ impl Store {
         };
         let kept = was_handed_over
             || uploads::newest(&backups, 1 + usize::from(self.storage.is_timestamped)).iter().all(is_kept);
-        let has_replaced = backups.iter().any(|(name, _)| name == NAME);
-        if options.origin == Origin::Store && !is_neighbour && has_replaced && !self.has_copy(shared) {
+        let replacement = backups.iter().find(|(name, _)| name == NAME);
+        let needs_copy = replacement.is_some_and(|(_, first)| !self.was_written_blindly(first));
+        if options.origin == Origin::Store && !is_neighbour && needs_copy && !self.has_copy(shared) {
             shared
                 .history()
                 .record_violation("uploads: the backup of the lost cluster was replaced without a copy".into());
@@ -96,6 +97,14 @@ impl Store {
             wait.is_some_and(|wait| old.modified + Duration::from_secs(wait) <= new.modified)
                 && old.metadata.get("rqlite-cluster") != new.metadata.get("rqlite-cluster")
         })
+    }
+
+    /// Whether the object store gave a stale answer about [`NAME`] right before this `backup` was written there, and
+    /// enforces no conditions. Nothing can then tell the leader what it replaces.
+    fn was_written_blindly(&self, backup: &Object) -> bool {
+        let heads = self.faults.heads.lock();
+        let last = heads.iter().rfind(|(time, _)| *time <= backup.modified);
+        !self.storage.is_conditional && last.is_some_and(|(_, fate)| *fate == Outcome::Stale)
     }
 
     /// Whether the object store has, or has had until it expired, a copy of another cluster's backup.
