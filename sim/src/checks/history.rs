@@ -52,6 +52,8 @@ pub struct History {
     /// may start with an older state.
     local_baselines: BTreeMap<String, Index>,
     leaders: Leaders,
+    /// When each former leader last got a successor.
+    succeeded: BTreeMap<String, Duration>,
     /// See [`History::term`].
     terms: BTreeMap<String, u64>,
     entries: Entries,
@@ -261,15 +263,21 @@ impl History {
         self.record_check(result);
     }
 
-    /// Records that `node` leads in `term`.
-    pub fn lead(&mut self, term: u64, node: &str) {
-        let is_another = self.leader().is_some_and(|before| before != node);
+    /// Records that `node` leads in `term` from `now` on.
+    pub fn lead(&mut self, term: u64, node: &str, now: Duration) {
+        let former = self.leader().filter(|former| *former != node).map(String::from);
         let result = invariants::elections::check(term, node, &mut self.leaders);
         self.record_check(result.and_then(|()| self.members.check_election(node)));
         self.reached.note(Event::TermWithLeader);
-        if is_another {
+        if let Some(former) = former {
             self.reached.note(Event::LeaderChanged);
+            self.succeeded.insert(former, now);
         }
+    }
+
+    /// Whether `node` was the leader of the newest term at some moment from `time` on.
+    pub fn has_led_since(&self, node: &str, time: Duration) -> bool {
+        self.leader() == Some(node) || self.succeeded.get(node).is_some_and(|succeeded| *succeeded >= time)
     }
 
     /// Checks that `node` may have a read lease in `term` now.

@@ -151,7 +151,8 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
                 history.reached.note(Event::ReadBodyCameLater);
             }
             let heard = shared.network.heard(&node);
-            let result = reads::check_fresh(&node, history.leader(), freshness, began + body_delay, heard);
+            let began = began + body_delay;
+            let result = reads::check_fresh(&node, history.has_led_since(&node, began), freshness, began, heard);
             history.record_check(result);
             if answer.is_forwarded {
                 history.read("none", baselines.cluster, mark);

@@ -30,19 +30,20 @@ pub fn check(level: &str, baseline: Index, mark: Mark, operations: &Operations) 
     })
 }
 
-/// Checks that `node` was allowed to answer a read with `freshness` that began at `began`: either it leads, or it last
-/// heard from another node (at `heard`) at most `freshness` before the read began.
+/// Checks that `node` was allowed to answer a read with `freshness` that began at `began`: either it `has_led` since
+/// then, or it last heard from another node (at `heard`) at most `freshness` before the read began. A leader needn't
+/// still lead when its answer arrives, because a slow disk can hold the answer up for longer than an election takes.
 ///
 /// Source: `docs/reference/http.md`; `docs/design/hazards.md#s21`.
 pub fn check_fresh(
     node: &str,
-    leader: Option<&str>,
+    has_led: bool,
     freshness: Duration,
     began: Duration,
     heard: Option<Duration>,
 ) -> Result<(), String> {
     ensure!(
-        leader == Some(node) || heard.is_some_and(|heard| heard + freshness >= began),
+        has_led || heard.is_some_and(|heard| heard + freshness >= began),
         "reads: {node} answered with freshness {freshness:?} at {began:?}, but last heard from others at {heard:?}"
     );
     Ok(())
@@ -118,12 +119,22 @@ mod tests {
     #[test]
     fn an_answer_that_nobody_can_know_to_be_fresh_is_found() {
         let at = Duration::from_secs;
-        let check = |leader, heard| super::check_fresh("a", leader, at(2), at(10), heard);
-        assert!(check(Some("b"), Some(at(8))).is_ok());
-        assert!(check(Some("b"), Some(at(7))).is_err());
-        assert!(check(None, None).is_err());
-        assert!(check(Some("a"), None).is_ok());
+        let check = |has_led, heard| super::check_fresh("a", has_led, at(2), at(10), heard);
+        assert!(check(false, Some(at(8))).is_ok());
+        assert!(check(false, Some(at(7))).is_err());
+        assert!(check(false, None).is_err());
+        assert!(check(true, None).is_ok());
         assert!(super::check_in_sync("a", 7, 7).is_ok() && super::check_in_sync("a", 6, 7).is_err());
+    }
+
+    #[test]
+    fn a_former_leader_is_fresh_only_for_reads_that_began_before_it_had_a_successor() {
+        let at = Duration::from_secs;
+        let mut history = History::default();
+        history.lead(1, "a", at(1));
+        history.lead(2, "b", at(5));
+        assert!(history.has_led_since("a", at(5)) && !history.has_led_since("a", at(6)));
+        assert!(history.has_led_since("b", at(6)) && !history.has_led_since("c", at(0)));
     }
 
     #[test]

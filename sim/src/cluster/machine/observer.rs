@@ -197,6 +197,6 @@ impl Observer for Machine {
     fn leads(&self, term: u64) {
         self.shared.trace.line(format_args!("{} leads in term {term}", self.name));
         self.state().elected = (clock::elapsed(), term);
-        self.shared.history().lead(term, &self.name);
+        self.shared.history().lead(term, &self.name, clock::elapsed());
     }
 }
