@@ -39,6 +39,8 @@ pub const HOST: &str = "s3";
 pub const PORT: u16 = 9000;
 pub const BUCKET: &str = "backups";
 const NAME: &str = "db.sqlite3.gz";
+/// The object that says which cluster holds [`NAME`].
+const HEARTBEAT: &str = "db.sqlite3.gz.owner/sign";
 /// Name and content of an object that belongs to somebody else.
 const OTHER: (&str, &[u8]) = ("db.sqlite3.gz.2025", b"nobody touches this");
 /// Stands for the content of a backup that rqlite has made.
@@ -147,8 +149,8 @@ struct StoreFaults {
     burst: Mutex<u64>,
     /// The cluster whose phases decide when there are faults.
     main: Mutex<Shared>,
-    /// When a node has asked for the object [`NAME`], and what became of that request.
-    heads: Mutex<Vec<(SystemTime, Outcome)>>,
+    /// When a node has asked for [`NAME`] or for the [`HEARTBEAT`], for which of them, and what became of that request.
+    heads: Mutex<Vec<(SystemTime, String, Outcome)>>,
 }
 
 impl Faults for StoreFaults {
@@ -183,8 +185,8 @@ impl Faults for StoreFaults {
             () => Outcome::Done,
         };
         shared.trace.line(format_args!("{HOST} {what} {key} {fate:?}"));
-        if (what, key) == ("HeadObject", NAME) {
-            self.heads.lock().push((SystemTime::now(), fate));
+        if what == "HeadObject" && [NAME, HEARTBEAT].contains(&key) {
+            self.heads.lock().push((SystemTime::now(), key.into(), fate));
         }
         let reached = match fate {
             Outcome::Refused(_) => Event::ObjectStoreRefused,
@@ -256,7 +258,7 @@ impl Store {
         let backups = self.backups(shared);
         let mut newest = backups.iter().rev().take(2).filter_map(|(_, object)| uploads::read(&object.metadata).ok());
         let is_owner = |sign: bucket::Object| sign.metadata.values().any(|value| is_own(value, shared));
-        self.objects.get(BUCKET, &format!("{NAME}.owner/sign")).is_some_and(is_owner)
+        self.objects.get(BUCKET, HEARTBEAT).is_some_and(is_owner)
             && !backups.is_empty()
             && newest.all(|upload| {
                 shared.history().operations().state_at(upload.changed.1).is_some_and(|state| state.mark.count > 0)
@@ -267,7 +269,7 @@ impl Store {
     /// index that the successor's restore must reach.
     pub fn hand_over(&self, lost: &Shared, successor: &mut Options) -> Index {
         // A successor that still saw the heartbeat would rightly wait for the name.
-        self.objects.erase(BUCKET, &format!("{NAME}.owner/sign"));
+        self.objects.erase(BUCKET, HEARTBEAT);
         let storage = successor.storage.as_mut().expect("it has this store");
         let promised = &lost.history().promised;
         match (storage.at, &promised.archived) {

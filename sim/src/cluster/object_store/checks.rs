@@ -8,7 +8,7 @@ use bucket::{Name, Object, Outcome};
 use rqlite::backup::archive::pages::needed_objects;
 use rqlite::world::Event;
 
-use super::{AGE, BUCKET, NAME, OF_RQLITE, OTHER, Store, is_own};
+use super::{AGE, BUCKET, HEARTBEAT, NAME, OF_RQLITE, OTHER, Store, is_own};
 use crate::checks::invariants::uploads::{self, Upload};
 use crate::checks::invariants::{retention, roots};
 use crate::checks::operations::Index;
@@ -67,7 +67,7 @@ impl Store {
         let kept = was_handed_over
             || uploads::newest(&backups, 1 + usize::from(self.storage.is_timestamped)).iter().all(is_kept);
         let replacement = backups.iter().find(|(name, _)| name == NAME);
-        let needs_copy = replacement.is_some_and(|(_, first)| !self.was_written_blindly(first));
+        let needs_copy = replacement.is_some_and(|(_, first)| !self.was_written_blindly(NAME, first));
         if options.origin == Origin::Store && !is_neighbour && needs_copy && !self.has_copy(shared) {
             shared
                 .history()
@@ -88,23 +88,24 @@ impl Store {
         history.record_check(uploads::check_place(backups.len(), misplaced.map(|(name, _)| name), kept));
     }
 
-    /// Whether a cluster has taken the name of the backups after a clean stop had freed it. Both clusters then upload their
-    /// state again, under their new names.
+    /// Whether a cluster has taken the name of the backups after a clean stop had freed it, or without being able to
+    /// know that another one held it. Both clusters then upload their state again, under their new names.
     fn was_handed_over(&self) -> bool {
-        self.objects.versions(BUCKET, &format!("{NAME}.owner/sign")).windows(2).any(|pair| {
+        self.objects.versions(BUCKET, HEARTBEAT).windows(2).any(|pair| {
             let [Some(old), Some(new)] = pair else { return false };
             let wait = old.metadata.get("rqlite-released").and_then(|seconds| seconds.parse().ok());
-            wait.is_some_and(|wait| old.modified + Duration::from_secs(wait) <= new.modified)
+            let was_free = wait.is_some_and(|wait| old.modified + Duration::from_secs(wait) <= new.modified);
+            (was_free || self.was_written_blindly(HEARTBEAT, new))
                 && old.metadata.get("rqlite-cluster") != new.metadata.get("rqlite-cluster")
         })
     }
 
-    /// Whether the object store gave a stale answer about [`NAME`] right before this `backup` was written there, and
+    /// Whether the object store gave a stale answer about `name` right before this `object` was written there, and
     /// enforces no conditions. Nothing can then tell the leader what it replaces.
-    fn was_written_blindly(&self, backup: &Object) -> bool {
+    fn was_written_blindly(&self, name: &str, object: &Object) -> bool {
         let heads = self.faults.heads.lock();
-        let last = heads.iter().rfind(|(time, _)| *time <= backup.modified);
-        !self.storage.is_conditional && last.is_some_and(|(_, fate)| *fate == Outcome::Stale)
+        let last = heads.iter().rfind(|(time, asked, _)| *time <= object.modified && asked == name);
+        !self.storage.is_conditional && last.is_some_and(|(.., fate)| *fate == Outcome::Stale)
     }
 
     /// Whether the object store has, or has had until it expired, a copy of another cluster's backup.
