@@ -3,6 +3,8 @@
 //!
 //! Source: `docs/guide/time-travel-and-undo.md`.
 
+use std::collections::BTreeSet;
+
 use generator::lines::Lines;
 use serde_json::Value;
 
@@ -41,8 +43,10 @@ pub fn check(target: &Target, [before, after, now, result]: [&Lines; 4], answer:
             // do to them.
             let altered = after.only(&["schema"]).step_to(&now.only(&["schema"]));
             let is_altered = |table: &str| altered.tables().iter().any(|name| name[1..] == *table);
-            let unaltered = |lines: &Lines| lines.iter().filter(|(line, _)| !is_altered(table_of(line))).collect();
-            let states: [Lines; 5] = [before, after, now, now, result].map(unaltered);
+            let coincidences = words_of_replaced_documents([before, after, now]);
+            let is_judged = |line: &str| !is_altered(table_of(line)) && coincidences.count(line) == 0;
+            let judged = |lines: &Lines| lines.iter().filter(|(line, _)| is_judged(line)).collect();
+            let states: [Lines; 5] = [before, after, now, now, result].map(judged);
             generator::undo::fault(states.each_ref(), is_complete).map_or(Ok(()), Err)?;
             let generated = |lines: &Lines| select(lines, |table| !OWN.iter().any(|own| table.starts_with(own)));
             let is_untouched =
@@ -50,6 +54,16 @@ pub fn check(target: &Target, [before, after, now, result]: [&Lines; 4], answer:
             if is_untouched { same(generated(before), generated(result), "nothing was in its way") } else { Ok(()) }
         }
     }
+}
+
+/// Returns the search results that a document of the undone write has in common with a later document under the same
+/// rowid. A search result names only a word and a rowid, so it looks as if the write's document were still there.
+fn words_of_replaced_documents(states: [&Lines; 3]) -> Lines {
+    let [before, after, now] = states.map(|lines| lines.only(&["found"]));
+    let document = |line: &str| (table_of(line).to_string(), line.rsplit('|').next().map(String::from));
+    let documents = |lines: &Lines| lines.iter().map(|(line, _)| document(&line)).collect::<BTreeSet<_>>();
+    let replaced = &documents(&after.step_to(&now)) - &documents(&before);
+    after.iter().filter(|(line, _)| now.count(line) > 0 && replaced.contains(&document(line))).collect()
 }
 
 /// Whether the undone write had removed a row of `ops`, and a later operation has reused the key of that row. This can
@@ -118,6 +132,16 @@ mod tests {
         let partial = json!({"complete": false});
         let check = |now| check(&Target::Write(1), [&before, &after, &now, &now], Some(&partial));
         assert!(check(rows(&["ops|7|2", "t|a"])).is_ok() && check(rows(&["ops|8|2", "t|a"])).is_err());
+    }
+
+    #[test]
+    fn a_later_document_may_have_the_rowid_and_a_word_of_one_that_is_gone() {
+        let found = |words: &[&str]| words.iter().map(|word| (format!("found|t|{word}|2@0"), 1)).collect::<Lines>();
+        let (after, later) = (found(&["apple", "cherry"]), found(&["apple", "running"]));
+        let complete = json!({"complete": true});
+        let check = |now, result| check(&Target::Write(1), [&found(&[]), &after, now, result], Some(&complete));
+        assert_eq!(check(&later, &later), Ok(()));
+        assert!(check(&after, &after).is_err() && check(&later, &after).is_err());
     }
 
     #[test]
