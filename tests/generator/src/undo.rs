@@ -25,7 +25,10 @@ pub fn fault([before, after, unvacuumed, now, result]: [&Lines; 5], is_complete:
     let missed = all.iter().filter(is_wrong).chain(extra.iter()).filter(|_| is_complete).collect();
     let orphans = |lines: &Lines| lines.only(&["orphans"]);
     let sound = before.only(&["sound"]);
-    let known = orphans(before).size() + orphans(unvacuumed).without(&orphans(before)).size();
+    // The orphans from before may come back, beside those of later writes. In a table without rowids all orphans have
+    // the same line, so one that the mistake has given a parent must not be taken for a later one.
+    let lasting = orphans(before).without(&orphans(before).without(after));
+    let known = orphans(before).size() + orphans(unvacuumed).without(&lasting).size();
     let has_rows_gone = present.without(&got).only(&["row"]).size() > got.without(&present).only(&["row"]).size();
     // A row that the mistake has only updated still exists, so it doesn't count as deleted.
     let updated = rows(&after.without(before));

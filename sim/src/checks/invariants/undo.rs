@@ -145,6 +145,13 @@ mod tests {
     }
 
     #[test]
+    fn an_undo_may_only_orphan_the_rows_that_the_write_has_given_a_parent() {
+        let orphans = |count| [("orphans|t|NULL|0@0".to_string(), count)].into_iter().collect::<Lines>();
+        let check = |result| check(&Target::Write(1), [&orphans(3), &orphans(1), &orphans(2), &orphans(result)], None);
+        assert!(check(4).is_ok() && check(5).is_err());
+    }
+
+    #[test]
     fn a_new_row_is_no_conflict_with_one_that_is_reverted_already() {
         let rows = |rows: &[&str]| rows.iter().map(|row| (format!("row|t|{row}"), 1)).collect::<Lines>();
         let now = rows(&["7|old@1", "7|another@2"]);
