@@ -62,9 +62,9 @@ pub struct History {
     pub members: Members,
     /// The indexes of the entries that left a load in progress when they were applied.
     pub loading: BTreeSet<Index>,
-    /// The last time that a leader found the end of the log archive. A leader must find the end before it can append to
-    /// the archive.
-    pub archive_found: Duration,
+    /// The last time that a leader finished reading what others have put into the object store: the end of the log
+    /// archive, or a changed record. It can't append to the archive before that.
+    pub store_read: Duration,
     violation: Option<String>,
     /// For the index of each boot (`/boot`), the name of the node that was booted.
     pub booted: BTreeMap<Index, String>,

@@ -77,7 +77,7 @@ impl Observer for RestoreObserver {
 }
 
 /// Checks that the change at the index `changed` is archived within `delay_max`. That time counts from when the change
-/// was applied, the nodes were `ready`, and their leader had found the end of the timeline. The change may be the last
+/// was applied, the nodes were `ready`, and their leader had read what others have stored. The change may be the last
 /// of the three, because a leader also writes by itself, for example with `-auto-optimize-int`.
 pub async fn check_in_time(
     world: &World,
@@ -89,7 +89,7 @@ pub async fn check_in_time(
     let Some((_, archived)) = wait_until_archived(world, changed, shared).await else { return };
     let mut history = shared.history();
     let applied = history.applied_at.get(&changed).map_or(Duration::ZERO, |(elapsed, _)| *elapsed);
-    let due = applied.max(ready).max(history.archive_found) + delay_max();
+    let due = applied.max(ready).max(history.store_read) + delay_max();
     if archived > due {
         history.record_violation(format!(
             "archive: the change at {changed} was archived after {archived:?}, and not by {due:?}"

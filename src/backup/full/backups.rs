@@ -75,7 +75,7 @@ impl AutoBackups {
         let http = limited.as_ref().unwrap_or(http);
         let health = Arc::<Mutex<PublisherStatus>>::default();
         let recorder =
-            Arc::new(Recorder::new(store, http, settings, location.to_string() == begins_with, health.clone()));
+            Arc::new(Recorder::new(world, store, http, settings, location.to_string() == begins_with, health.clone()));
         let prefix = Arc::new(Prefix::new(world, store, settings, recorder.clone()));
         let keeper =
             Arc::new(Keeper::new(world, store, http, settings, health.clone(), recorder.clone(), prefix.clone()));

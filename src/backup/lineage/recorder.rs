@@ -18,6 +18,7 @@ use crate::config;
 use crate::leader::publisher_status::{PublisherStatus, QUORUM_TIMEOUT};
 use crate::leader::round_error::RoundError;
 use crate::recovery::full_backup;
+use rqlite_base::world::{Event, World};
 use rqlite_objects::{Bucket, Condition, Error, Http};
 use rqlite_store::Store;
 use rqlite_store::points::EntryId;
@@ -27,6 +28,7 @@ pub(crate) type Change<'a> = &'a (dyn Fn(&mut Record, &Leader) -> Result<bool, F
 
 /// Full backups and the log archive share one `Recorder`.
 pub(crate) struct Recorder {
+    world: World,
     store: Store,
     http: Http,
     settings: config::Backup,
@@ -62,6 +64,7 @@ struct Cache {
 
 impl Recorder {
     pub(crate) fn new(
+        world: &World,
         store: &Store,
         http: &Http,
         settings: &config::Backup,
@@ -69,6 +72,7 @@ impl Recorder {
         health: Arc<Mutex<PublisherStatus>>,
     ) -> Self {
         Self {
+            world: world.clone(),
             store: store.clone(),
             http: http.clone(),
             settings: settings.clone(),
@@ -171,6 +175,9 @@ impl Recorder {
         if self.is_stale.swap(false, Ordering::Relaxed) || version != cache.version || term != cache.term {
             cache.term = None;
             let evidence = Box::pin(Evidence::gather(&*bucket, &self.settings.for_recovery())).await?;
+            if cache.version.is_some() && version != cache.version {
+                self.world.chaos.note(Event::RecordOfAnotherRead);
+            }
             // One of the two answers is outdated. If it is the record, an object store that ignores conditions would let
             // this leader replace a newer one.
             if reads && is_kept && version.is_some() && evidence.unread.is_none() && evidence.version != version {

@@ -156,6 +156,7 @@ events! {
     ArchiveObjectsCold => "history: objects cold",
     TimelineBegun => "history: line begun",
     TimelineEndFound => "history: end of the timeline found",
+    RecordOfAnotherRead => "uploads: another leader's change of the record read",
     LeaseGivenUp => "leases: given up",
     MemberTakenForDead => "members: taken for dead",
     PowerFailureForeseen => "power failures: foreseen",

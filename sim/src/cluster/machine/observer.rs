@@ -149,7 +149,7 @@ impl Observer for Machine {
                     history.reached.note(Event::SnapshotInstalledAfterInterruption);
                 }
             }
-            Event::TimelineEndFound => history.archive_found = clock::elapsed(),
+            Event::TimelineEndFound | Event::RecordOfAnotherRead => history.store_read = clock::elapsed(),
             Event::LogPurgedPastArchive if self.disk.is_limited() => {
                 history.reached.note(Event::ArchiveGivenUpOnFullDisk);
             }
