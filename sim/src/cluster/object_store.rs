@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bucket::{Faults, Listings, Objects, Outcome};
 use parking_lot::{Mutex, MutexGuard};
@@ -186,7 +186,7 @@ impl Faults for StoreFaults {
         };
         shared.trace.line(format_args!("{HOST} {what} {key} {fate:?}"));
         if what == "HeadObject" && [NAME, HEARTBEAT].contains(&key) {
-            self.heads.lock().push((SystemTime::now(), key.into(), fate));
+            self.heads.lock().push((UNIX_EPOCH + clock::EPOCH + clock::elapsed(), key.into(), fate));
         }
         let reached = match fate {
             Outcome::Refused(_) => Event::ObjectStoreRefused,
