@@ -361,8 +361,17 @@ async fn from_backup(
     let labels = known.unwrap_or(labels);
     let state = format!("{name}, {}", identity::describe(location, &labels));
     let until = identity::time(&labels);
-    // The backup may have been replaced since it was found.
     let read = FullBackup { name: name.into(), size: backup.map_or(0, |backup| backup.size), labels: Some(labels) };
+    // The backup may have been replaced since it was found, or the object store may have sent an earlier version. Only
+    // a later backup of the same cluster is as good as the chosen one.
+    if let Some(chosen) = backup.filter(|chosen| chosen.state().is_some() && !settings.copy)
+        && (read.maker() != chosen.maker() || read.entry() < chosen.entry())
+    {
+        return Err(RestoreError::context(
+            format!("{name} is not the backup that was chosen"),
+            objects::Error::Changed,
+        ));
+    }
     let origin = Origin { sha256: read.sha256().unwrap_or_default(), marks: read.marks(), ..Origin::default() };
     Ok(Recovered {
         file: path.clone().into(),

@@ -183,3 +183,22 @@ fn a_recovery_takes_the_newest_full_backup_although_no_listing_shows_it() {
         assert_eq!(scene.restored(NAME, &json!({"timestamp": true, "at": "backup"})).await, node.rows);
     });
 }
+
+#[test]
+fn a_recovery_does_not_take_an_earlier_version_of_the_backup_that_it_has_chosen() {
+    script::with_store("0..1", async |scene: Scene| {
+        scene.decide(|_, _| Some(Outcome::Done));
+        let mut node = scene.start_first(&json!({})).await;
+        for _ in 0..2 {
+            node.write().await;
+            node.wait_for_backup().await;
+        }
+        node.lose().await;
+        let mut stale_reads = 0..1;
+        scene.decide(move |operation, key| {
+            let is_stale = operation == "GetObject" && key == NAME && stale_reads.next().is_some();
+            Some(if is_stale { Outcome::Stale } else { Outcome::Done })
+        });
+        assert_eq!(scene.restored(NAME, &json!({})).await, node.rows);
+    });
+}
