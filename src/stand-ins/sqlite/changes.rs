@@ -173,6 +173,13 @@ const CHANGES: &[(&str, &str)] = &[
     ("  double rPivot; /* The pivot value */", "  double rPivot;\n  rqlite_sort(a, n);\n  return;"),
     // `PRAGMA table_list` also knows the shadow tables that a module doesn't declare.
     ("        }else if( pTab->tabFlags & TF_Shadow ){", "        }else if( isShadow(db, pTab) ){"),
+    // If a statement names something unknown, SQLite looks whether another connection has changed the schema. If it
+    // can't read the file then, it reports "no such table", although the table may exist. Report the failed read instead.
+    (
+        "      if( rc!=SQLITE_OK ) return;",
+        "      if( rc!=SQLITE_OK ){\n        sqlite3ErrorMsg(pParse, \"%s\", sqlite3ErrStr(rc));\n        \
+         pParse->rc = rc;\n        return;\n      }",
+    ),
 ];
 
 /// Returns SQLite's source with all changes.

@@ -105,3 +105,24 @@ fn a_schema_with_very_large_rowids_has_to_be_read() {
     connection.execute_batch("CREATE TABLE t(a)").unwrap();
     assert!(!sqlite::settle_schema(&connection, false));
 }
+
+/// A connection learns of a new table only from the file. If it can't read the file, it can't know that the table
+/// doesn't exist.
+#[test]
+fn a_file_that_cannot_be_read_is_not_reported_as_a_missing_table() {
+    let path = format!("{}/unreadable-{}.sqlite", env!("CARGO_TARGET_TMPDIR"), std::process::id());
+    let [reader, writer] = [(); 2].map(|()| Connection::open(&path).unwrap());
+    writer.execute_batch("CREATE TABLE old(a)").unwrap();
+    read(&reader);
+    writer.execute_batch("CREATE TABLE new(a)").unwrap();
+    let error = |table: &str| reader.prepare(&format!("SELECT * FROM {table}")).err().map(|error| error.to_string());
+
+    let intact = std::fs::read(&path).unwrap();
+    std::fs::write(&path, vec![b'x'; intact.len()]).unwrap();
+    assert_eq!(error("new").as_deref(), Some("file is not a database"));
+
+    std::fs::write(&path, intact).unwrap();
+    assert_eq!(error("new"), None);
+    assert_eq!(error("other").as_deref(), Some("no such table: other"));
+    std::fs::remove_file(&path).unwrap();
+}
