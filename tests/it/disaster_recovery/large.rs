@@ -133,7 +133,16 @@ fn a_large_load_is_uploaded_once() {
     }
 
     // The older base backup must not stand in for that of the load.
+    let (_, index) = loaded.split_once('/').unwrap();
+    let pages = format!("/pages/{index:0>20}");
+    let last = point();
     drop(node);
+    for key in site.keys(&pages) {
+        site.store.objects.remove(BUCKET, &key);
+    }
+    let (is_done, said) = site.run("-restore-from", archive_only(), &["-at", &last, "-query", "SELECT 1"]);
+    assert!(!is_done && said.contains("is only in the base backup"), "{said}");
+    assert!(said.lines().last().unwrap().contains(&pages), "the error doesn't name the lost object: {said}");
     site.store.objects.remove(BUCKET, site.keys("/base/").last().unwrap());
     for said in [site.latest().unwrap_err(), site.restore(&loaded, json!({})).unwrap_err()] {
         assert!(said.contains("is only in the base backup"), "{said}");

@@ -95,10 +95,14 @@ impl PagedBase {
         self.root.objects.values()
     }
 
-    /// Whether an object that this base backup needs is known to be [lost](PagedBase::lost).
-    pub(crate) fn is_incomplete(&self) -> bool {
+    /// Returns an object that this base backup needs, and that is known to be [lost](PagedBase::lost).
+    pub(crate) fn lost_object(&self) -> Option<&Object> {
         let lost = self.lost.0.lock();
-        self.objects().any(|object| lost.contains(&object.id))
+        self.objects().find(|object| lost.contains(&object.id))
+    }
+
+    pub(crate) fn is_incomplete(&self) -> bool {
+        self.lost_object().is_some()
     }
 
     /// Before a long download, checks with a listing that all objects can be read. Otherwise a missing object might

@@ -276,7 +276,7 @@ impl Replaying<'_> {
         let lost = if let Access::OnDemand { lost, .. } = self.access { lost.clone() } else { LostObjects::default() };
         // Base backups that need a lost object are the last resort. They still have most of their pages, which may be
         // enough if pages are fetched on demand.
-        let mut incomplete = Vec::new();
+        let mut incomplete: Vec<(PagedBase, &str)> = Vec::new();
         for name in names.iter().rev() {
             let opened = if timelines::is_paged(name) {
                 let base = PagedBase::open(self.bucket, name).await.map(|mut base| {
@@ -299,7 +299,11 @@ impl Replaying<'_> {
                 self.download_whole(name, path).await?
             };
             let error = match opened {
-                Ok(opened) => return Ok((opened, failure)),
+                Ok(opened) => {
+                    let object = incomplete.first().and_then(|(base, _)| base.lost_object());
+                    let unread = object.map(|object| RestoreError::damaged(format!("cannot read {}", object.name())));
+                    return Ok((opened, failure.or(unread)));
+                }
                 Err(error) if error.affects_one_object() => error,
                 Err(error) => return Err(error.into()),
             };
