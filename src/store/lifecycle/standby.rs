@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,11 +22,12 @@ use crate::upkeep::checkpoint::Checkpointer;
 use crate::upkeep::free_space::FreeSpace;
 use crate::{Error, Options, draw_id};
 use rqlite_base::world::disk::ensure_space;
-use rqlite_base::world::{Open, UnixTime, World, spawn};
-use rqlite_db::check;
+use rqlite_base::world::{Disk, Open, UnixTime, World, spawn};
+use rqlite_db::checksums::incoming;
 use rqlite_db::database::{Fault, Paths, Replacement};
 use rqlite_db::past::RecentPast;
 use rqlite_db::readers::Readers;
+use rqlite_db::{SqlError, check};
 use rqlite_raft::Raft;
 use rqlite_raft::applied::{Applied, Times};
 use rqlite_raft::attestation::Digest;
@@ -206,13 +207,14 @@ impl StandbyDatabase {
             ..base.applied
         };
         let installing = self.change(move |this, machine| {
-            let prepared = check::prepare(&*this.world.disk, &path);
-            if prepared.is_ok() {
+            let disk = &*this.world.disk;
+            let prepared = check::prepare(disk, &path)
+                .and_then(|()| end_download(disk, &path).map_err(|error| SqlError::generic(error.to_string())));
+            if let Ok(path) = &prepared {
                 if goes_back {
                     this.suspend_reads();
                 }
-
-                machine.install_base(&path, applied, replacement)?;
+                machine.install_base(path, applied, replacement)?;
                 this.note_progress(machine);
             }
             // After a failed fsync, the cache may have pages that the disk lacks, so the file must not be used again.
@@ -300,4 +302,18 @@ impl StandbyDatabase {
         let this = self.clone();
         self.raft.machine.call(move |machine| job(&this, machine).map_err(|fault| this.fatal.stop(fault))).await
     }
+}
+
+/// Durably gives the finished download at `path` a name that no later download continues with, and returns that name.
+///
+/// The file then moves to another directory to become the database. After a power failure, it can have its names in both
+/// directories. A download that continued with it would write into the database.
+fn end_download(disk: &dyn Disk, path: &Path) -> io::Result<PathBuf> {
+    let finished = path.with_extension("finished");
+    if disk.exists(&incoming::path_of(path))? {
+        disk.rename(&incoming::path_of(path), &incoming::path_of(&finished))?;
+    }
+    disk.rename(path, &finished)?;
+    disk.sync_dir(path.parent().expect("it is in the data directory"))?;
+    Ok(finished)
 }
