@@ -1,10 +1,14 @@
 //! What a standby does in situations that random runs don't have, or can't judge.
 
+use std::path::Path;
 use std::time::Duration;
 
 use bucket::Outcome;
+use rqlite::world::Disk;
+use rqlite::world::disk::replace_small;
 use serde_json::{Value, json};
-use sim::cluster::object_store::BUCKET;
+use sim::cluster::object_store::{BUCKET, CONFIG};
+use sim::world::disk::PowerFailure;
 use tokio::time::sleep;
 
 use crate::script::{self, BACKUP, NAME, Node, Scene, page};
@@ -206,6 +210,34 @@ fn after_a_pause_that_is_longer_than_the_retention_it_fetches_only_what_differs(
         let downloaded = scene.objects.take_traffic().downloaded;
         println!("downloaded {downloaded} bytes");
         assert!(downloaded < 200_000, "{downloaded} bytes, of a database of 2 MB");
+    });
+}
+
+/// A power failure can bring back the name that the database had before it was moved into place. The next download
+/// continues with any file there whose name ends with `.sqlite`.
+#[test]
+fn a_power_failure_does_not_make_the_database_an_interrupted_download() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let (mut production, mut standby) = begin(&scene, settings(&scene), FOLLOW).await;
+        // With a base backup of the last write, no checkpoint follows the installation and syncs the directories.
+        production.write().await;
+        sleep(Duration::from_secs(10)).await;
+        for _ in 0..200 {
+            standby.wipe().await;
+            replace_small(&standby.disk, Path::new(CONFIG), settings(&scene).to_string().as_bytes()).unwrap();
+            standby.start().await;
+            standby.wait_for_rows(&production.rows).await;
+            standby.lose().await;
+            standby.disk.power_fail(PowerFailure::Random);
+            let names = standby.disk.list(Path::new("/data/restoring/00000000000000000001")).unwrap_or_default();
+            assert!(!names.iter().any(|name| name.ends_with(".sqlite")), "{names:?}");
+            if names.iter().any(|name| name == "base.finished") {
+                standby.start().await;
+                production.write().await;
+                return standby.wait_for_rows(&production.rows).await;
+            }
+        }
+        panic!("no power failure has brought the old name back");
     });
 }
 
