@@ -44,7 +44,7 @@ pub(super) async fn succeeds_in_time(
             Call::Write => writes::execute(client, statements, true, CALL_TIMEOUT, shared).await.is_some(),
             Call::QueuedWrite => writes::push(client, statements, true, CALL_TIMEOUT, shared).await.is_some(),
             Call::Read(level) => reads::read_at(client, level, CALL_TIMEOUT, shared).await,
-            Call::Transaction => transactions::commit_one(client, shared).await.is_some(),
+            Call::Transaction => transactions::commit_one(client, shared).await.is_ok(),
             Call::Backup => backups::plain(client, shared).await.is_ok(),
         };
         if is_done {

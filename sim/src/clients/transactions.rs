@@ -75,16 +75,17 @@ pub async fn call(
     if kind < 3 { caller.whole(op, &statements).await } else { caller.step_by_step(op, &statements).await }
 }
 
-/// Runs a short transaction in three requests. Returns `None` unless it was committed.
-pub async fn commit_one(client: &mut Client, shared: &Shared) -> Option<()> {
+/// Runs a short transaction in three requests. Returns the reason unless it was committed.
+pub async fn commit_one(client: &mut Client, shared: &Shared) -> Result<(), String> {
+    let checked = |ran: Option<Result<Value, Failed>>| ran.ok_or("no answer")?.map_err(|failed| failed.message);
     let op = shared.history().next_id();
     let mut caller = Caller { stream: Stream::new(client), foreign_keys: None, random: &mut Random::new(op), shared };
     shared.history().call(Work::Stream { statements: vec![append(op)], foreign_keys: None });
-    caller.run("BEGIN IMMEDIATE").await?.ok()?;
-    let result = caller.stream.execute(&append(op)).await?.ok()?;
-    caller.run("COMMIT").await?.ok()?;
+    checked(caller.run("BEGIN IMMEDIATE").await)?;
+    let result = checked(caller.stream.execute(&append(op)).await)?;
+    checked(caller.run("COMMIT").await)?;
     caller.committed(op, vec![result], Event::TransactionCommitted);
-    Some(())
+    Ok(())
 }
 
 impl Caller<'_> {

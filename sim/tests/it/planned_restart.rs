@@ -129,6 +129,31 @@ fn a_restart_of_a_distant_leader_fails_no_request() {
     script::three_nodes("0..2", far, |nodes| restart_leaders(nodes, &ALL[..9]));
 }
 
+/// When a near follower stops, the answers of the distant ones can come later than the leader expects.
+#[test]
+fn a_commit_waits_while_the_quorum_is_late() {
+    script::three_nodes("0..1", Conditions::default(), async |[leader, followers @ ..]| {
+        let mut client = leader.another_client();
+        // Only for a moment is the lease over while the node still counts as the leader.
+        for delay in (400..560).step_by(10) {
+            let mut stream = Stream::new(&mut client);
+            stream.sequence(&format!("BEGIN IMMEDIATE; INSERT INTO t VALUES ({delay})")).await.unwrap().unwrap();
+            followers.iter().for_each(|follower| turmoil::hold(follower.name(), leader.name()));
+            let commit = async {
+                sleep(Duration::from_millis(delay)).await;
+                stream.sequence("COMMIT").await
+            };
+            let release = async {
+                // The followers would wait longer for their leader.
+                sleep(Duration::from_millis(800)).await;
+                followers.iter().for_each(|follower| turmoil::release(follower.name(), leader.name()));
+            };
+            futures::join!(commit, release).0.unwrap().unwrap();
+            sleep(Duration::from_secs(3)).await;
+        }
+    });
+}
+
 #[test]
 fn a_transfer_fails_no_request_of_the_leaders_own_clients() {
     script::three_nodes("0..2", Conditions::default(), async |[leader, mut follower, _other]| {

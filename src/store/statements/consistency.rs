@@ -348,6 +348,9 @@ async fn confirm(leadership: Arc<Leadership>) -> Result<(), Unconfirmed> {
     // acknowledged, and only until it has caught up in its new term, which is when its lease is granted.
     let has_everything = |term| leadership.lease.was_granted(term);
     let confirmed = leadership.raft.confirm_leadership(has_everything);
-    let confirmed = leadership.while_leader_is_known(Duration::ZERO, confirmed).await?;
+    // The quorum may only be late, for example after a near voter has stopped. A request of an open transaction can't be
+    // sent again, so wait as long as a write does.
+    let grace_period = leadership.options.timing.heartbeat_timeout;
+    let confirmed = leadership.while_leader_is_known(grace_period, confirmed).await?;
     Ok(confirmed.map_err(Error::from)?)
 }

@@ -37,10 +37,12 @@ impl Exercises<'_> {
                 reads::read_at(&mut reader, "weak", CALL_TIMEOUT, self.shared)
             );
             let failure = match () {
-                () if !has_written => "a write fails",
-                () if !has_read => "a read fails",
-                () if transactions::commit_one(&mut stream, self.shared).await.is_none() => "a transaction fails",
-                () if Instant::now() > deadline => "the stop doesn't end",
+                () if !has_written => "a write fails".into(),
+                () if !has_read => "a read fails".into(),
+                () if let Err(why) = transactions::commit_one(&mut stream, self.shared).await => {
+                    format!("a transaction fails: {why}")
+                }
+                () if Instant::now() > deadline => "the stop doesn't end".into(),
                 () => continue,
             };
             return Err(format!("restart: while the leader stops, and {} is called, {failure}", follower.name()));
