@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use futures::{Stream, StreamExt};
+use futures::future::{BoxFuture, MaybeDone, maybe_done};
+use futures::{FutureExt, Stream, StreamExt};
 use openraft::async_runtime::WatchReceiver;
 use openraft::errors::{
     ChangeMembershipError, ClientWriteError, Fatal, InitializeError, LinearizableReadError, RaftError,
@@ -18,7 +18,7 @@ use openraft::impls::ProgressResponder;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics, WaitError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use openraft::raft::{ClientWriteResponse, Precondition, WriteOption};
-use openraft::type_config::alias::WatchReceiverOf;
+use openraft::type_config::alias::{OneshotReceiverOf, WatchReceiverOf};
 use openraft::{ChangeMembers, Config, ConfigError, EntryPayload, ReadPolicy, SnapshotPolicy};
 use tokio::sync::Notify;
 use tokio::task::JoinError;
@@ -32,9 +32,12 @@ use super::own_name::OwnName;
 use super::snapshot::{SendError, SnapshotSender};
 use super::state::{RaftState, Role};
 use super::state_machine::{OnFatal, StateMachine};
-use super::types::{CommittedLeaderId, Membership, Node, NodeId, Payload, StoredMembership, TypeConfig, Vote};
+use super::types::{CommittedLeaderId, LogId, Membership, Node, NodeId, Payload, StoredMembership, TypeConfig, Vote};
 use rqlite_base::world::{Lane, World};
 use rqlite_peer as peer;
+
+/// How long a request that Raft has dropped waits to learn why.
+const STOP_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Why a request to Raft failed.
 #[derive(Debug, thiserror::Error)]
@@ -109,6 +112,17 @@ pub struct Raft {
 pub struct Proposed {
     pub index: u64,
     pub response: Response,
+}
+
+/// Tells whether a proposed entry is committed.
+pub struct Commit(MaybeDone<OneshotReceiverOf<TypeConfig, LogId>>);
+
+impl Commit {
+    /// Whether this node knows by now that the entry is committed.
+    pub fn is_known(&mut self) -> bool {
+        (&mut self.0).now_or_never();
+        matches!(self.0, MaybeDone::Done(Ok(_)))
+    }
 }
 
 /// Watches this node's role, its term and the membership. Unlike [`RaftState`], these don't change with each entry.
@@ -190,20 +204,34 @@ impl Raft {
         self.core.config().max_payload_entries
     }
 
-    /// Writes an entry, and waits until it is applied on this node. If the node loses its quorum meanwhile, the call
-    /// keeps waiting until the node has a quorum again.
-    pub async fn propose(&self, payload: Payload) -> Result<Proposed, Error> {
-        let written = self.core.client_write(payload).await?;
-        fail_if_passed_over(Proposed { index: written.log_id.index, response: written.data })
+    /// Returns a future that writes an entry, and waits until it is applied on this node. If the node loses its quorum
+    /// before the [`Commit`], the future keeps waiting until the node has a quorum again.
+    ///
+    /// With a `term`, the entry is written only while this node leads in that term. In a later term, the error is
+    /// [`Error::NotLeader`].
+    pub fn propose(
+        &self,
+        term: Option<u64>,
+        payload: Payload,
+    ) -> (impl Future<Output = Result<Proposed, Error>>, Commit) {
+        let (responder, committed, written) = ProgressResponder::new();
+        let proposing = async move {
+            let request = self.core.write(payload).responder(responder);
+            match term {
+                Some(term) => request.with_leader(CommittedLeaderId::new(term)).await?,
+                None => request.await?,
+            }
+            let Ok(written) = written.await else { return Err(self.reason_for_no_response().await.into()) };
+            let written = written?;
+            fail_if_passed_over(Proposed { index: written.log_id.index, response: written.data })
+        };
+        (proposing, Commit(maybe_done(committed)))
     }
 
-    /// Like [`Raft::propose`], but only while this node leads in `term`. In a later term, the error is
-    /// [`Error::NotLeader`].
-    pub async fn propose_in(&self, term: u64, payload: Payload) -> Result<Proposed, Error> {
-        let (responder, written) = ProgressResponder::complete_only();
-        self.core.write(payload).with_leader(CommittedLeaderId::new(term)).responder(responder).await?;
-        let written = written.await.map_err(|_| Fatal::<TypeConfig>::Stopped)??;
-        fail_if_passed_over(Proposed { index: written.log_id.index, response: written.data })
+    /// Raft drops a request when it stops, and publishes the reason a moment later.
+    async fn reason_for_no_response(&self) -> Fatal<TypeConfig> {
+        let _ = tokio::time::timeout(STOP_TIME_MAX, self.stopped()).await;
+        self.state.borrow_watched().running_state.clone().err().unwrap_or(Fatal::Stopped)
     }
 
     /// Writes several entries at once. Returns their responses in the same order.

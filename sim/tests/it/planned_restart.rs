@@ -154,6 +154,26 @@ fn a_commit_waits_while_the_quorum_is_late() {
     });
 }
 
+/// On slow disks, a checkpoint can keep a committed entry from being applied until well after its leader has resigned.
+#[test]
+fn a_committed_write_needs_no_leader_for_its_answer() {
+    script::three_nodes("0..1", Conditions::default(), async |[mut leader, mut follower, other]| {
+        leader.disk.hold_up("writer", Duration::from_millis(2_500));
+        let lose_the_quorum = async {
+            sleep(Duration::from_millis(200)).await;
+            tokio::join!(follower.kill(), other.kill());
+        };
+        let began = Instant::now();
+        tokio::join!(
+            expect_success(&mut leader.client, "/db/execute", r#"["INSERT INTO t VALUES(2)"]"#),
+            lose_the_quorum
+        );
+        assert!(began.elapsed() > Duration::from_secs(2), "the write wasn't held up");
+        tokio::join!(follower.start(), other.start());
+        follower.wait_for_values(&[1, 2]).await;
+    });
+}
+
 #[test]
 fn a_transfer_fails_no_request_of_the_leaders_own_clients() {
     script::three_nodes("0..2", Conditions::default(), async |[leader, mut follower, _other]| {

@@ -353,6 +353,18 @@ impl Leadership {
         grace_period: Duration,
         work: impl Future<Output = T>,
     ) -> Result<T, Error> {
+        self.wait_while(|| self.has_leader(), grace_period, work).await
+    }
+
+    /// Waits for `work`, but gives up when `can_succeed` has been false for longer than `grace_period`.
+    ///
+    /// Errors: [`Error::QuorumLost`].
+    pub(crate) async fn wait_while<T>(
+        &self,
+        mut can_succeed: impl FnMut() -> bool,
+        grace_period: Duration,
+        work: impl Future<Output = T>,
+    ) -> Result<T, Error> {
         let mut work = std::pin::pin!(work);
         let mut known = Instant::now();
         let abandonments = || self.abandonments.load(Ordering::Relaxed);
@@ -360,21 +372,21 @@ impl Leadership {
         loop {
             match tokio::time::timeout(self.options.timing.leader_lease_timeout / 4, work.as_mut()).await {
                 Ok(done) => return Ok(done),
-                Err(_) if self.has_leader() && abandonments() == before => known = Instant::now(),
+                Err(_) if can_succeed() && abandonments() == before => known = Instant::now(),
                 Err(_) if known.elapsed() > grace_period => return Err(Error::QuorumLost),
                 Err(_) => {}
             }
         }
     }
 
-    /// Lets the running calls of [`Leadership::while_leader_is_known`] fail after their grace periods. This node may
+    /// Lets the running calls of [`Leadership::wait_while`] fail after their grace periods. This node may
     /// never apply their entries, and the write queues of healthy nodes may be waiting for them.
     pub(crate) fn abandon_pending_work(&self) {
         self.abandonments.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Whether this node knows of a leader that is still a member.
-    fn has_leader(&self) -> bool {
+    pub(crate) fn has_leader(&self) -> bool {
         let state = self.raft.state();
         self.leader_id(&state).is_some_and(|leader| state.membership().get_node(leader).is_some())
     }

@@ -5,7 +5,6 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::Either;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -121,11 +120,10 @@ impl Proposer {
         // On a busy machine, the leader can lose its quorum for a moment. Keep waiting for one heartbeat timeout,
         // because no other node can be elected before that.
         let grace_period = self.options.timing.heartbeat_timeout;
-        let proposing = match term {
-            None => Either::Left(self.raft.propose(payload)),
-            Some(term) => Either::Right(self.raft.propose_in(term, payload)),
-        };
-        match self.leadership.while_leader_is_known(grace_period, pin!(proposing)).await {
+        let (proposing, mut commit) = self.raft.propose(term, payload);
+        // A committed entry only waits for this node's writer, so its answer needs no leader.
+        let can_succeed = || commit.is_known() || self.leadership.has_leader();
+        match self.leadership.wait_while(can_succeed, grace_period, pin!(proposing)).await {
             Ok(proposed) => Ok(proposed?),
             Err(_) => {
                 // The entry is in the log and may still be committed, so the error must not be "leader not found".
