@@ -278,7 +278,8 @@ fn recovered(applied: &Applied, peers: &[Peer], last: Option<LogId>, id: &str, n
     Applied {
         membership: StoredMembership::new(applied.last_applied, membership),
         incarnation: digest(&applied.incarnation, peers),
-        recovered: last,
+        // After a crash during the installation of a snapshot, the database is ahead of the log.
+        recovered: last.max(applied.last_applied),
         ..applied.clone()
     }
 }
@@ -405,6 +406,15 @@ mod tests {
         // A sole member needs no other votes.
         let alone = recovered(&Applied::default(), &peers[..1], None, "a", &own);
         assert_eq!(alone.membership.membership().get_joint_config().len(), 1);
+    }
+
+    #[test]
+    fn a_recovery_is_recorded_although_the_log_is_behind_the_database() {
+        let installed = Applied { last_applied: Some(log_id(2, 30)), ..Applied::default() };
+        for last in [None, Some(log_id(1, 7))] {
+            let applied = recovered(&installed, &[peer("a", "h:1")], last, "a", &Node::default());
+            assert_eq!(applied.recovered, installed.last_applied);
+        }
     }
 
     fn peer(id: &str, address: &str) -> Peer {
