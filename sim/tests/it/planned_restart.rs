@@ -175,6 +175,20 @@ fn a_committed_write_needs_no_leader_for_its_answer() {
 }
 
 #[test]
+fn a_committed_write_does_not_wait_for_a_hung_writer_without_a_leader() {
+    script::three_nodes("0..1", Conditions::default(), async |[mut leader, follower, other]| {
+        leader.disk.hold_up("writer", Duration::from_secs(60));
+        let lose_the_quorum = async {
+            sleep(Duration::from_millis(200)).await;
+            tokio::join!(follower.kill(), other.kill());
+        };
+        let write = leader.client.post("/db/execute", script::INSERT, Duration::from_secs(7));
+        let answer = tokio::join!(write, lose_the_quorum).0.unwrap().text();
+        assert!(answer.contains("leadership lost while committing log"), "{answer}");
+    });
+}
+
+#[test]
 fn a_transfer_fails_no_request_of_the_leaders_own_clients() {
     script::three_nodes("0..2", Conditions::default(), async |[leader, mut follower, _other]| {
         work_during(&leader, &ALL, expect_success(&mut follower.client, "/leader?wait", "")).await;

@@ -121,8 +121,10 @@ impl Proposer {
         // because no other node can be elected before that.
         let grace_period = self.options.timing.heartbeat_timeout;
         let (proposing, mut commit) = self.raft.propose(term, payload);
-        // A committed entry only waits for this node's writer, so its answer needs no leader.
-        let can_succeed = || commit.is_known() || self.leadership.has_leader();
+        // A committed entry only waits for this node's writer, so its answer needs no leader. That wait has a limit,
+        // because the disk may hang, and the write queue of another node may be waiting for the answer.
+        let deadline = Instant::now() + self.leadership.failover_time();
+        let can_succeed = || self.leadership.has_leader() || commit.is_known() && Instant::now() < deadline;
         match self.leadership.wait_while(can_succeed, grace_period, pin!(proposing)).await {
             Ok(proposed) => Ok(proposed?),
             Err(_) => {
