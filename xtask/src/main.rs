@@ -61,7 +61,7 @@ const VERBS: &[Verb] = &[
         "sim",
         "[--count N | --seed N | --seeds A..B] [--minutes M] [--twice] [--report FILE] [--record]; or --promises, or --every-operation N: runs the simulation, by default with 500 new seeds",
         |arguments| {
-            anyhow::ensure!(sim::run(arguments)?, "a seed failed");
+            anyhow::ensure!(sim::run(arguments)?, "a seed or the check of the coverage failed");
             Ok(())
         },
     ),
