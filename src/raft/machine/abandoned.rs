@@ -142,9 +142,12 @@ impl Machine {
 mod tests {
     use super::super::fixture::{entry, execute, machine};
     use super::*;
+    use crate::attestation::INITIAL_DIGEST;
     use crate::convert::log_id;
     use crate::load::{Load, Spool};
-    use rqlite_db::command::{LoadBegin, LoadCommit};
+    use crate::restoring::AttemptFiles;
+    use rqlite_base::format_version::LATEST;
+    use rqlite_db::command::{Inspect, LoadBegin, LoadCommit, Restore};
     use rqlite_db::temporary::TemporaryFile;
 
     #[test]
@@ -161,5 +164,29 @@ mod tests {
             let commit = Kind::LoadCommit(LoadCommit { load_id, ..LoadCommit::default() });
             assert_eq!(machine.leaves_out(log_id(1, 4), Some(&commit), true), !repairs);
         }
+    }
+
+    #[test]
+    #[allow(clippy::disallowed_methods)]
+    fn a_node_that_a_recovery_has_repaired_reports_no_digest_that_differs() {
+        let digests = |is_damaged: bool| {
+            let (mut node, directory) = machine();
+            (node.applied.format_version, node.applied.digest) = (LATEST, Some(INITIAL_DIGEST));
+            node.apply(entry(1, Kind::Barrier(Default::default())), false).unwrap();
+            let (source, _directory) = machine();
+            let recovered = directory.path().join("recovered");
+            std::fs::copy(source.paths.main(source.database.generation()), &recovered).unwrap();
+            AttemptFiles::new(&node.world.disk, &node.paths, 1).seal(&recovered).unwrap();
+            if is_damaged {
+                node.abandon();
+            }
+            node.apply(entry(2, Kind::Inspect(Inspect { first: 1, bytes: 4096 })), false).unwrap();
+            node.apply(entry(3, Kind::Restore(Restore { attempt: 1, ..Restore::default() })), false).unwrap();
+            assert!(node.condition().is_current());
+            [1, 2, 3].map(|index| node.attestation.first_from(index).filter(|mark| mark.index == index))
+        };
+        let sound = digests(false);
+        assert!(sound.iter().all(Option::is_some));
+        assert_eq!(digests(true), [sound[0], None, sound[2]]);
     }
 }

@@ -283,7 +283,10 @@ impl Machine {
             let digest = self.applied.digest;
             self.applied.digest = digest.map(|digest| after_entry(&digest, log_id.index, &response, loaded));
         }
-        batch.marks.extend(self.applied.digest.map(|digest| IndexedDigest { index: log_id.index, digest }));
+        // A node that has abandoned its database leaves entries out, so its digests say nothing about any data. If it
+        // kept them, the leader could still get one after a load has repaired the node, and would distrust right data.
+        let digest = self.applied.digest.filter(|_| self.abandoned.is_none());
+        batch.marks.extend(digest.map(|digest| IndexedDigest { index: log_id.index, digest }));
         self.count_changes();
         self.show_to_simulation(log_id.index, Origin::Applied);
         Ok(Some(response))
