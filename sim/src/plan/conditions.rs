@@ -19,7 +19,12 @@ pub struct Conditions {
 impl Conditions {
     /// Returns the factor by which clients multiply their timeouts under these conditions.
     pub fn slowdown(&self) -> u32 {
-        1 + ((self.round_trip_ms + self.sync_ms) / 200) as u32
+        self.stretch(Duration::from_secs(1)).as_secs() as u32
+    }
+
+    /// Returns `time` multiplied by the [slowdown](Self::slowdown), without rounding that down.
+    pub fn stretch(&self, time: Duration) -> Duration {
+        time + time * (self.round_trip_ms + self.sync_ms) as u32 / 200
     }
 
     /// Returns how much longer a round of the log archive can take under these conditions. A round with a base backup

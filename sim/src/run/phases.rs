@@ -13,8 +13,8 @@ use crate::world::clock;
 /// With fewer faults than this, a run proves nothing.
 const FAULTS_MIN: usize = 4;
 
-/// Maximum length of the chaos phase. The phase is extended beyond its planned length if there were too few calls,
-/// writes or faults.
+/// Maximum length of the chaos phase with fast disks and links. The phase is extended beyond its planned length if
+/// there were too few calls, writes or faults.
 const CHAOS_MAX: Duration = Duration::from_secs(120);
 
 /// How long faults hit a cluster that is still waiting for its inherited data. After this time they pause until the
@@ -106,14 +106,11 @@ impl Phases {
                     nemesis.end(sim, now);
                 }
             }
-            Phase::Chaos if since > CHAOS_MAX => match lack() {
-                // With slow disks or links, a client gets only about one write done in a second.
-                Some(_) if since <= CHAOS_MAX * options.conditions.slowdown() => {}
-                Some(lack) => return Err(lack),
-                None => shared.enter(Phase::Draining),
-            },
             // If faults are rare, the phase lasts until there were enough of them.
-            Phase::Chaos if since > chaos && lack().is_none() => shared.enter(Phase::Draining),
+            Phase::Chaos if since > chaos.min(CHAOS_MAX) && lack().is_none() => shared.enter(Phase::Draining),
+            // With slow disks or links, a client gets only one or two writes done in a second, and a run may have
+            // only one client that writes.
+            Phase::Chaos if since > options.conditions.stretch(CHAOS_MAX) => lack().map_or(Ok(()), Err)?,
             // If there are still too few writes long after the planned end, stop new faults and let clients only write.
             // Faults can keep a small cluster without a leader, and slow reads can take up all the time of its clients.
             Phase::Chaos => {
