@@ -118,7 +118,7 @@ pub enum StartError {
 
 /// The state machine of one node; see the module's documentation.
 pub struct Machine {
-    world: World,
+    pub(crate) world: World,
     paths: Paths,
     database: Database,
     applied: Applied,

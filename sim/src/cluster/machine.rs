@@ -205,11 +205,8 @@ impl Machine {
         self.disk.cut();
         if result.is_ok() && self.name.starts_with('r') && self.options.has_flag("-raft-cluster-remove-shutdown") {
             let mut history = self.shared.history();
-            // A leader that skips entries because it has another SQLite doesn't report what it commits. The history may
-            // then not know of the removal.
-            let is_visible = history.reached.count(Event::SqliteUpgradeEntriesPassedOver) == 0;
             let left = history.members.check_left(&self.name);
-            history.record_check(if is_visible { left } else { Ok(()) });
+            history.record_check(left);
         }
         if matches!(result, Err(rqlite::node::Error::Restart(_))) && self.disk.has_rotted() {
             // Silent corruption may end a process only in this way: with a request for a restart.

@@ -19,6 +19,8 @@ pub trait Observer: Send + Sync {
     fn restored(&self, _entry: &Look<'_>) {}
     /// See [`Chaos::appended`].
     fn appended(&self, _index: u64, _term: u64, _previous: Option<u64>, _payload: &[u8]) {}
+    /// See [`Chaos::committed_members`].
+    fn committed_members(&self, _index: u64, _ids: &[&str]) {}
     /// See [`Chaos::logged`].
     fn logged(&self, _next: RangeInclusive<u64>) {}
 
@@ -86,6 +88,10 @@ impl Chaos for SimChaos {
 
     fn appended(&self, index: u64, term: u64, previous: Option<u64>, payload: &[u8]) {
         self.observer.appended(index, term, previous, payload);
+    }
+
+    fn committed_members(&self, index: u64, ids: &[&str]) {
+        self.observer.committed_members(index, ids);
     }
 
     fn logged(&self, next: RangeInclusive<u64>) {

@@ -46,6 +46,10 @@ pub trait Chaos: Send + Sync {
     /// Called before an entry is appended to the log. `previous` is the term of the preceding entry.
     fn appended(&self, _index: u64, _term: u64, _previous: Option<u64>, _payload: &[u8]) {}
 
+    /// Called with the ids of all members when the node learns that the entry at `index`, which changes them, is
+    /// committed. Unlike [`Chaos::applied`], it is also called by a node that skips entries.
+    fn committed_members(&self, _index: u64, _ids: &[&str]) {}
+
     /// Called after a batch of changes to the log. If the node restarted now, the index after its last entry would have
     /// to be in `next`: the log must have all durable entries, and no entry that wasn't written.
     fn logged(&self, _next: RangeInclusive<u64>) {}

@@ -34,6 +34,9 @@ pub struct Members {
     by_name: BTreeMap<String, Member>,
     /// The state after the newest entry that any node has applied.
     newest: Applied,
+    /// The newest entry that is known to be committed, and the members after it. That can be ahead of `newest`, because
+    /// a leader with a damaged database or with another SQLite commits entries without showing its state.
+    committed: (Index, BTreeSet<String>),
     /// The index and the term of each `Recompute`, with which the format version may rise at once.
     recomputes: BTreeSet<(Index, u64)>,
 }
@@ -55,12 +58,20 @@ impl Members {
         }
     }
 
+    /// Notes that the entry at `index` is committed, and that the members after it are `ids`.
+    pub fn commit<'a>(&mut self, index: Index, ids: impl Iterator<Item = &'a str>) {
+        if index >= self.committed.0 {
+            self.committed = (index, ids.map(String::from).collect());
+        }
+    }
+
     /// Checks the replicated state after an entry. Does nothing if some node has applied that entry before.
     pub fn check(&mut self, now: Applied) -> Result<(), String> {
         let index = |applied: &Applied| applied.last_applied.map(|id| id.index);
         if index(&now) <= index(&self.newest) {
             return Ok(());
         }
+        self.commit(index(&now).unwrap_or(0), now.membership.membership().nodes().map(|(id, _)| id.as_str()));
         let before = std::mem::replace(&mut self.newest, now);
         let now = &self.newest;
         let old = before.membership.membership();
@@ -94,8 +105,7 @@ impl Members {
     /// Checks that a node with `-raft-cluster-remove-shutdown` has left the cluster, after it has stopped without an
     /// error.
     pub fn check_left(&self, name: &str) -> Result<(), String> {
-        let is_there = self.newest.membership.membership().nodes().any(|(id, _)| id.as_str() == name);
-        ensure!(!is_there, "members: {name} has stopped without leaving its cluster");
+        ensure!(!self.committed.1.contains(name), "members: {name} has stopped without leaving its cluster");
         Ok(())
     }
 }
@@ -133,6 +143,10 @@ mod tests {
         members.append("a", (4, 1), &recompute.encode_to_vec());
         members.check(state(4, &["a", "b"], 4)).unwrap();
         assert!(members.check_left("b").is_err() && members.check_left("c").is_ok());
+        // A committed removal counts before any node shows it, and an older state doesn't take it back.
+        members.commit(6, ["a"].into_iter());
+        members.check(state(5, &["a", "b"], 4)).unwrap();
+        assert!(members.check_left("b").is_ok() && members.check_left("a").is_err());
         members.of("b").is_to_recover = true;
         assert!(members.check_election("a").is_err());
         assert!(check_reaping("a", Duration::from_secs(1), Duration::from_secs(6)).is_err());

@@ -175,6 +175,10 @@ impl Observer for Machine {
         self.shared.history().append(&self.name, Appended { index, term, previous_term, payload }, command);
     }
 
+    fn committed_members(&self, index: u64, ids: &[&str]) {
+        self.shared.history().members.commit(index, ids.iter().copied());
+    }
+
     fn logged(&self, next: RangeInclusive<u64>) {
         self.check_log(next);
     }
