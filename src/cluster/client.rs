@@ -99,9 +99,14 @@ impl Client {
     /// Joins a cluster through the node at `address`, following its redirect if it isn't the leader. Returns the
     /// leader's address.
     pub async fn join(&self, address: &str, join: Join, timeout: Duration) -> Result<String, Error> {
+        self.ask_leader(address, Kind::Join(join), timeout).await
+    }
+
+    /// Has the leader carry out a request, beginning at `address` and following redirects. Returns the leader's address.
+    async fn ask_leader(&self, address: &str, kind: Kind, timeout: Duration) -> Result<String, Error> {
         let mut address = address.to_string();
         for _ in 0..REDIRECTS_MAX {
-            match self.ask(&address, Kind::Join(join.clone()), timeout).await? {
+            match self.ask(&address, kind.clone(), timeout).await? {
                 Answer::Done(_) => return Ok(address),
                 Answer::NotLeader(leader) if leader.raft_addr.is_empty() => return Err(Error::NoLeader),
                 Answer::NotLeader(leader) => address = leader.raft_addr,
@@ -116,9 +121,9 @@ impl Client {
         done(self.ask(address, Kind::Notify(notify), timeout).await?)
     }
 
-    /// Asks the leader at `address` to remove the node `id`.
+    /// Removes the node `id` through the node at `address`, following its redirect if it isn't the leader.
     pub async fn remove(&self, address: &str, id: &str, timeout: Duration) -> Result<(), Error> {
-        done(self.ask(address, Kind::Remove(Remove { id: id.into() }), timeout).await?)
+        self.ask_leader(address, Kind::Remove(Remove { id: id.into() }), timeout).await.map(drop)
     }
 
     /// Asks the leader at `address` to hand leadership to the node `to`, or to a node of its choice.

@@ -1,4 +1,4 @@
-//! A node that was removed joins again.
+//! A node is removed, and joins again.
 
 use std::time::Duration;
 
@@ -105,5 +105,29 @@ fn the_leader_of_two_finishes_its_removal_that_the_other_has_missed() {
         leaving.kill().await;
         staying.insert(3).await;
         staying.wait_for_values(&[1, 2, 3]).await;
+    });
+}
+
+/// The replica knows no leader, so it asks each member to remove it. The only one that answers has never heard of it.
+/// The replica must not take that for a removal: `invariants::members` fails if it exits without an error.
+#[test]
+fn a_member_that_has_missed_a_join_confirms_no_removal() {
+    script::machines(["n1", "n2", "n3", "r1"], |mut nodes| async move {
+        nodes[3].flags = &["-raft-cluster-remove-shutdown"];
+        form(&mut nodes[..3]).await;
+        let [leader, second, behind, replica] = &mut nodes;
+        behind.kill().await;
+        replica.join(leader).await;
+        replica.wait_for_values(&[1]).await;
+        sleep(Duration::from_secs(1)).await;
+        leader.kill().await;
+        second.kill().await;
+        behind.start().await;
+        sleep(Duration::from_secs(5)).await;
+        replica.stop().await;
+
+        leader.start().await;
+        leader.insert(2).await;
+        assert_eq!(leader.status("store.nodes").await[3]["id"], "r1");
     });
 }

@@ -122,14 +122,7 @@ impl Members {
             while !self.is_committed() && self.raft.is_leader() {
                 pause_before(deadline).await?;
             }
-            // If the membership didn't change, nothing was written, so no quorum has confirmed that this node still
-            // leads. A newer leader may have removed the joining node, which would then wait forever.
-            let confirmed = self.leadership.while_leader_is_known(Duration::ZERO, self.raft.confirm_quorum());
-            let confirmed = timeout_at(deadline, confirmed).await.map_err(|_| Error::Timeout)?;
-            if !matches!(confirmed, Ok(Ok(_))) {
-                self.world.chaos.note(Event::ReplacedLeaderAsked);
-            }
-            confirmed.map_err(|_| Error::NotLeader)??;
+            self.confirm_unchanged_members(deadline).await?;
         }
         if known.is_some_and(|known| known.node.raft_addr != joiner.raft_addr) {
             self.world.chaos.note(Event::RejoinedWithNewAddress);
@@ -156,6 +149,17 @@ impl Members {
             counters.num_removed_before_joins.increment();
         }
         Ok(joined)
+    }
+
+    /// Confirms that this node's list of members is the cluster's. A request that changes nothing writes no entry, so no
+    /// quorum has confirmed that this node still leads. A newer leader may have added or removed the node in question.
+    async fn confirm_unchanged_members(&self, deadline: Instant) -> Result<(), Error> {
+        let confirmed = self.leadership.while_leader_is_known(Duration::ZERO, self.raft.confirm_quorum());
+        let confirmed = timeout_at(deadline, confirmed).await.map_err(|_| Error::Timeout)?;
+        if !matches!(confirmed, Ok(Ok(_))) {
+            self.world.chaos.note(Event::ReplacedLeaderAsked);
+        }
+        Ok(confirmed.map_err(|_| Error::NotLeader)??)
     }
 
     /// The cluster's format version may have risen since the node connected, and can rise until the join holds its lock.
@@ -190,9 +194,10 @@ impl Members {
             self.world.chaos.note(Event::LeaderRemoved);
         }
         self.raft.network.acknowledgements.forget(id);
-        if members.membership().get_node(id).is_some() {
-            tracing::info!("node {id} was removed from the cluster");
+        if members.membership().get_node(id).is_none() {
+            return self.confirm_unchanged_members(deadline).await;
         }
+        tracing::info!("node {id} was removed from the cluster");
         Ok(())
     }
 
