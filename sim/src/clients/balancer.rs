@@ -44,6 +44,8 @@ pub async fn run(mut client: Client, mut random: Random, log: NodeLogs, shared: 
         let Ok(read) = client.get("/db/query?q=SELECT%201", CALL_TIMEOUT).await else { continue };
         // "Too busy" doesn't count as a refusal, because slow clients can occupy all readers of a healthy node.
         if !read.text().contains("values") && !read.text().contains("too busy") {
+            // After a 503, the client has moved on to the next node, whose refusals must not be added to this one's.
+            client.switch_to_machine(&node);
             let since = *refusing_since.insert(since.unwrap_or_else(Instant::now));
             shared.history().record_check(readiness::check_ready(&node, since.elapsed(), &read.text()));
         }
