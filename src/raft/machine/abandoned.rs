@@ -173,6 +173,7 @@ mod tests {
             let (mut node, directory) = machine();
             (node.applied.format_version, node.applied.digest) = (LATEST, Some(INITIAL_DIGEST));
             node.apply(entry(1, Kind::Barrier(Default::default())), false).unwrap();
+            std::fs::create_dir(node.paths.temporary()).unwrap();
             let (source, _directory) = machine();
             let recovered = directory.path().join("recovered");
             std::fs::copy(source.paths.main(source.database.generation()), &recovered).unwrap();
