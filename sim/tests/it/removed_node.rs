@@ -115,19 +115,47 @@ fn a_member_that_has_missed_a_join_confirms_no_removal() {
     script::machines(["n1", "n2", "n3", "r1"], |mut nodes| async move {
         nodes[3].flags = &["-raft-cluster-remove-shutdown"];
         form(&mut nodes[..3]).await;
-        let [leader, second, behind, replica] = &mut nodes;
-        behind.kill().await;
+        let [leader, second, _, replica] = &mut nodes;
+        // The third voter keeps running, because after a restart it wouldn't know that its members are committed.
+        turmoil::partition("n3", "n1");
+        turmoil::partition("n3", "n2");
         replica.join(leader).await;
         replica.wait_for_values(&[1]).await;
         sleep(Duration::from_secs(1)).await;
         leader.kill().await;
         second.kill().await;
-        behind.start().await;
         sleep(Duration::from_secs(5)).await;
         replica.stop().await;
 
         leader.start().await;
+        second.start().await;
         leader.insert(2).await;
         assert_eq!(leader.status("store.nodes").await[3]["id"], "r1");
+    });
+}
+
+/// Two requests to remove `r2` wait for the removal of `r1`. Then one of them writes its entry, and the other one has
+/// nothing left to change. It must not report a removal that no quorum has stored.
+#[test]
+fn neither_of_two_removals_succeeds_without_a_quorum() {
+    script::machines(["n1", "n2", "r1", "r2"], |mut nodes| async move {
+        form(&mut nodes).await;
+        let remove = async |id: &str, after_ms: u64| {
+            sleep(Duration::from_millis(after_ms)).await;
+            let (mut client, body) = (nodes[0].another_client(), format!(r#"{{"id": "{id}"}}"#));
+            let answer = client.call(Method::DELETE, "/remove", body, Duration::from_secs(3)).await;
+            answer.is_ok_and(|answer| answer.status == 200)
+        };
+        let commit_only_the_first = async {
+            turmoil::hold("n1", "n2");
+            let release = async {
+                sleep(Duration::from_millis(200)).await;
+                turmoil::release("n1", "n2");
+            };
+            let (is_removed, ()) = tokio::join!(remove("r1", 0), release);
+            turmoil::hold("n1", "n2");
+            is_removed
+        };
+        assert_eq!(tokio::join!(commit_only_the_first, remove("r2", 100), remove("r2", 100)), (true, false, false));
     });
 }

@@ -1,11 +1,13 @@
 //! Membership changes: computes the new membership for each kind of change, and writes it to the log.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
 use super::{Error, Members, pause_before};
-use rqlite_raft::types::{Membership, Node, NodeId};
+use rqlite_base::world::Event;
+use rqlite_raft::types::{Membership, Node, NodeId, StoredMembership};
 
 /// What has to be changed in the current membership.
 #[derive(Debug, PartialEq, Eq)]
@@ -19,7 +21,7 @@ pub(super) enum Change {
 
 impl Members {
     /// Changes the membership as `decide` says. If a concurrent change gets there first, calls `decide` again with the
-    /// new membership.
+    /// new membership. Succeeds only if the result is committed, also if there was nothing to change.
     pub(super) async fn change(
         &self,
         deadline: Instant,
@@ -37,7 +39,7 @@ impl Members {
             let is_settled = settled == Change::Nothing;
             let changing = async {
                 Ok::<_, Error>(match if is_settled { decide(current.membership())? } else { settled } {
-                    Change::Nothing => true,
+                    Change::Nothing => self.confirm(&current).await?,
                     Change::Append(next) => self.raft.change_members(&current, next).await?,
                     Change::UpdateNode(id, node) => self.raft.update_member(&current, id, node).await?,
                 })
@@ -48,6 +50,24 @@ impl Members {
             }
             pause_before(deadline).await?;
         }
+    }
+
+    /// Confirms that `current` is the cluster's membership. Returns false if the caller has to retry, because the entry
+    /// with that membership isn't committed yet and could still be lost.
+    ///
+    /// A request that changes nothing writes no entry, so no quorum confirms in passing that this node still leads. A
+    /// newer leader may have added or removed the node in question.
+    async fn confirm(&self, current: &StoredMembership) -> Result<bool, Error> {
+        let is_committed = self.raft.state().cluster_committed() >= *current.log_id();
+        if !is_committed {
+            return if self.raft.is_leader() { Ok(false) } else { Err(Error::NotLeader) };
+        }
+        let confirmed = self.leadership.while_leader_is_known(Duration::ZERO, self.raft.confirm_quorum()).await;
+        if !matches!(confirmed, Ok(Ok(()))) {
+            self.world.chaos.note(Event::ReplacedLeaderAsked);
+        }
+        confirmed.map_err(|_| Error::NotLeader)??;
+        Ok(true)
     }
 }
 

@@ -117,13 +117,6 @@ impl Members {
         self.wait_for_purge(deadline).await?;
         self.change(deadline, |membership| add(membership, &id, &node)).await?;
         drop(joining);
-        if joined == Joined::Already {
-            // An earlier attempt may have added the node, with an entry that could still be lost.
-            while !self.is_committed() && self.raft.is_leader() {
-                pause_before(deadline).await?;
-            }
-            self.confirm_unchanged_members(deadline).await?;
-        }
         if known.is_some_and(|known| known.node.raft_addr != joiner.raft_addr) {
             self.world.chaos.note(Event::RejoinedWithNewAddress);
         }
@@ -151,17 +144,6 @@ impl Members {
         Ok(joined)
     }
 
-    /// Confirms that this node's list of members is the cluster's. A request that changes nothing writes no entry, so no
-    /// quorum has confirmed that this node still leads. A newer leader may have added or removed the node in question.
-    async fn confirm_unchanged_members(&self, deadline: Instant) -> Result<(), Error> {
-        let confirmed = self.leadership.while_leader_is_known(Duration::ZERO, self.raft.confirm_quorum());
-        let confirmed = timeout_at(deadline, confirmed).await.map_err(|_| Error::Timeout)?;
-        if !matches!(confirmed, Ok(Ok(_))) {
-            self.world.chaos.note(Event::ReplacedLeaderAsked);
-        }
-        Ok(confirmed.map_err(|_| Error::NotLeader)??)
-    }
-
     /// The cluster's format version may have risen since the node connected, and can rise until the join holds its lock.
     fn check_format_version(&self, joiner: &Joiner) -> Result<(), Error> {
         let known =
@@ -180,24 +162,15 @@ impl Members {
     async fn remove_member(&self, id: &NodeId, timeout: Duration) -> Result<(), Error> {
         let deadline = Instant::now() + timeout;
         let leads = id.as_str() == self.options.node_id && self.leadership.is_leader() && self.has_vote(id);
-        let members = self.raft.membership().await?;
-        // If another request has just removed the node, that entry may not be committed yet, and could still be lost.
-        // Wait for its commit.
-        while members.membership().get_node(id).is_none() && self.raft.state().cluster_committed() < *members.log_id() {
-            if !self.raft.is_leader() {
-                return Err(Error::NotLeader);
-            }
-            pause_before(deadline).await?;
-        }
+        let was_member = self.raft.state().membership().get_node(id).is_some();
         self.change(deadline, |membership| remove(membership, id)).await?;
         if leads && !self.has_vote(id) {
             self.world.chaos.note(Event::LeaderRemoved);
         }
         self.raft.network.acknowledgements.forget(id);
-        if members.membership().get_node(id).is_none() {
-            return self.confirm_unchanged_members(deadline).await;
+        if was_member {
+            tracing::info!("node {id} was removed from the cluster");
         }
-        tracing::info!("node {id} was removed from the cluster");
         Ok(())
     }
 
