@@ -4,7 +4,7 @@
 //! Each comparison has a baseline, such as `cp`. Each round measures rqlited and the baseline in turn, and divides our
 //! time by the baseline's. A line of the output shows the median of these ratios, the smallest, the largest, and the
 //! bound that the ratio should keep. Timings are noisy, so the bounds are printed but not enforced, and absolute times
-//! only show the order of magnitude. `apps` also draws the plot in the README. [`counts`] is different: it counts
+//! only show the order of magnitude. `apps` also draws `docs/speed.svg`. [`counts`] is different: it counts
 //! instructions and allocations instead of measuring time, and enforces its bounds.
 //!
 //! The variable `RQLITED` names the server to measure; the default is the one from the same build. `apps` and `speed`
