@@ -59,27 +59,27 @@ impl Rows {
         Self { content, count: 0, last: None, have_rowids: true, rowid: "" }
     }
 
-    /// Returns a name for the rowid that no column hides.
-    fn rowid(&mut self, connection: &Connection, table: &str) -> Result<&'static str> {
+    /// Returns a name for the rowid that no column hides, or `None` if the table was created WITHOUT ROWID.
+    fn rowid(&mut self, connection: &Connection, table: &str) -> Result<Option<&'static str>> {
         if self.rowid.is_empty() {
             let columns = connection.prepare(&format!("SELECT * FROM {}", quoted(table)))?;
             self.rowid =
                 ["rowid", "oid"].into_iter().find(|name| columns.column_index(name).is_err()).unwrap_or("_rowid_");
+            // Ask the schema. A cached statement that selects the rowid may be from an earlier table with this name.
+            self.have_rowids = connection.column_exists(Some("main"), table, self.rowid)?;
         }
-        Ok(self.rowid)
+        Ok(self.have_rowids.then_some(self.rowid))
     }
 
     /// Reads the rows after the last one that was read, and adds them to the hashes.
     pub fn read_on(mut self, connection: &Connection, table: &str) -> Result<Self> {
         let rowid = self.rowid(connection, table)?;
         let table = quoted(table);
-        let sql = format!("SELECT {rowid}, * FROM {table} WHERE {rowid} > ? ORDER BY {rowid}");
-        let (mut statement, first) = match connection.prepare_cached(&sql) {
-            Ok(statement) => (statement, 1),
-            // The table was created WITHOUT ROWID.
-            Err(_) => (connection.prepare_cached(&format!("SELECT * FROM {table} WHERE ? < 0"))?, 0),
+        let (sql, first) = match rowid {
+            Some(rowid) => (format!("SELECT {rowid}, * FROM {table} WHERE {rowid} > ? ORDER BY {rowid}"), 1),
+            None => (format!("SELECT * FROM {table} WHERE ? < 0"), 0),
         };
-        self.have_rowids = first == 1;
+        let mut statement = connection.prepare_cached(&sql)?;
         let mut rows = statement.query([self.last.unwrap_or(i64::MIN)])?;
         while let Some(row) = rows.next()? {
             let mut of_row = HASH_START;

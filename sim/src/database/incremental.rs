@@ -199,6 +199,8 @@ mod tests {
             "INSERT INTO words VALUES ('one'), ('two')",
             "VACUUM",
             "PRAGMA user_version = 7; ALTER TABLE a RENAME COLUMN v TO w",
+            "DROP TABLE b; CREATE TABLE b(k PRIMARY KEY) WITHOUT ROWID; INSERT INTO b VALUES (1)",
+            "DROP TABLE c; CREATE TABLE c(v); INSERT INTO c VALUES (1)",
         ]
         .into_iter()
         .enumerate()
@@ -208,7 +210,7 @@ mod tests {
             assert_eq!(content, content::of(connection).unwrap(), "after {sql}");
             hashes.insert(content.hash);
         }
-        assert!(hashes.len() >= 14, "each statement but VACUUM and COMMIT changes the content");
+        assert!(hashes.len() >= 16, "each statement but VACUUM and COMMIT changes the content");
     }
 
     #[test]
