@@ -53,15 +53,16 @@ pub const ALL: &[Scenario] = &[
         at_most: &[(Event::Timeline, 1)],
         ..BASE
     },
-    // A node that was cut off gets a snapshot, and may become the leader before the next upload. Its own log then lacks
+    // A node that was cut off gets a snapshot, and becomes the leader before the next upload. Its own log then lacks
     // entries that aren't archived yet, so it fetches them from another node's log.
     Scenario {
         name: "f32_the_history_outlives_snapshots",
-        workload: MANY,
-        storage: Some(Storage { archive_ms: Some(10_000), ..STORAGE }),
-        steps: [[
-            Wait(1_000), Isolate(Leader), Wait(4_000), Heal, Wait(1_500), Kill(Leader), Wait(2_000), Start(Same), Wait(1_000),
-        ]; 8].as_flattened(),
+        workload: Workload { pause_ms: 200, ..LED },
+        storage: Some(Storage { archive_ms: Some(30_000), ..STORAGE }),
+        steps: &[
+            Until(Event::TimelineBegun), Lead(Named("n2")), Isolate(Named("n3")), Away, PURGED, CUT, Rejoin(Same),
+            INSTALLED, Lead(Named("n3")), Wait(8_000),
+        ],
         reaches: &[Event::SnapshotInstalled, Event::ArchiveLogOfAnotherNode],
         at_most: &[(Event::Timeline, 1)],
         ..BASE
