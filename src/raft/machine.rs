@@ -643,6 +643,7 @@ impl Machine {
         observed.stream_foreign_keys = self.applied.stream_foreign_keys;
         observed.cluster_id.clone_from(&self.applied.cluster_id);
         observed.fingerprint.clone_from(&self.applied.fingerprint);
+        observed.fingerprint_since = self.applied.fingerprint_since;
         let over = self.passed_over.as_ref();
         observed.required_fingerprint.clone_from(over.map_or(&self.applied.fingerprint, |over| &over.required));
         observed.chosen_instance = over.map_or(String::new(), |over| over.chosen.clone());

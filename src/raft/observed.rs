@@ -35,6 +35,8 @@ pub struct Observed {
     pub cluster_id: String,
     /// Fingerprint of the SQLite that the cluster has agreed on.
     pub fingerprint: String,
+    /// See [`Applied::fingerprint_since`](super::applied::Applied::fingerprint_since).
+    pub fingerprint_since: u64,
     /// The fingerprint that the log requires at its end, including the entries that this node has skipped.
     pub required_fingerprint: String,
     /// Name of the data directory of the node that `Recompute` has chosen to apply the skipped entries; empty if no

@@ -142,7 +142,7 @@ pub async fn check(
     }
     shared.history().reached.add(Event::Timeline, found.len() as u64);
     shared.history().reached.add(Event::TimelineEnd, ranges::ends(&found).len() as u64);
-    note_gaps(&found, shared);
+    check_upgrades(&found, shared);
     // Don't count timelines with a single recovery point. A leader that was deposed during its first base backup leaves
     // such a timeline.
     if is_unbroken && found.iter().filter(|range| range.first.index < range.last.index).count() > 1 {
@@ -240,15 +240,20 @@ async fn has_expired(world: &World, point: &RecoveryPoint, shared: &Shared) -> b
         && find(world, Index::MAX, shared).await.is_ok_and(|(found, _)| !found.iter().any(|range| range.has(point)))
 }
 
-/// Counts the entries before and after an upgrade of SQLite that can't be restored.
-fn note_gaps(found: &[Range], shared: &Shared) {
+/// Checks that no timeline goes on after an upgrade of SQLite, and counts the entries before and after the upgrade that
+/// can't be restored.
+fn check_upgrades(found: &[Range], shared: &Shared) {
     for range in found {
         let previous = &range.base.previous.timeline;
         let changed = range.base.fingerprint_since;
         let before = found.iter().find(|before| before.timeline.name == *previous && before.first.index < changed);
         if let Some(before) = before {
             shared.trace.line(format_args!("archive {} {changed} {}", before.last.index, range.first.index));
-            shared.history().reached.add(Event::ArchiveGapBeforeSqliteUpgrade, changed - before.last.index);
+            let Some(gap) = changed.checked_sub(before.last.index) else {
+                let why = format!("archive: timeline {previous} goes on after the upgrade of SQLite at {changed}");
+                return shared.history().record_violation(why);
+            };
+            shared.history().reached.add(Event::ArchiveGapBeforeSqliteUpgrade, gap);
             shared.history().reached.add(Event::ArchiveGapAfterSqliteUpgrade, range.first.index - changed);
         }
     }

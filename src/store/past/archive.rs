@@ -418,6 +418,11 @@ impl Archive {
         self.observed.lock().archived
     }
 
+    /// See [`ArchiveProgress::fingerprint_since`].
+    pub fn fingerprint_since(&self) -> u64 {
+        self.observed.lock().fingerprint_since
+    }
+
     /// See [`Descent::backup_location`].
     pub fn backup_location(&self) -> String {
         self.observed.lock().backup_location.clone()

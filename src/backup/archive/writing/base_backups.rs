@@ -241,12 +241,16 @@ impl Archiver {
         memory: &mut Option<LastPages>,
     ) -> Result<bool, RoundError> {
         let (base, backup) = self.store.archive().base_backup(QUORUM_TIMEOUT).await?;
-        if base.timeline != at.timeline || base.fingerprint_since > at.base.index {
+        if base.timeline != at.timeline {
             return Ok(false);
         }
         // The base backup must belong to the timeline, so the segments have to reach it first. If a cluster from a copy
         // of this disk has continued the timeline, this upload fails, because the segment's name is taken.
         let behind = self.store.archive().set_archived(None, at.next - 1, None).await?;
+        // A switch of SQLite ends the timeline, also if it lies between the base backup and the entry `behind`.
+        if self.store.archive().fingerprint_since() > at.base.index {
+            return Ok(false);
+        }
         self.upload_log(bucket, at, behind, None).await?;
         if at.next <= behind {
             return Ok(false);
