@@ -92,6 +92,7 @@ scenarios! {
     f32_a_line_that_begins_twice_follows_the_old_one
     f32_a_dead_store_holds_up_nothing
     f32_the_history_knows_both_engines
+    f32_a_base_backup_meets_the_switch_of_engines: 2
     f32_the_history_survives_a_wrong_clock
     s34_a_deposed_leader_uploads_nothing
     f32_lost_answers_of_uploads

@@ -122,6 +122,19 @@ pub const ALL: &[Scenario] = &[
         at_most: &[(Event::Timeline, 2), (Event::ArchiveGapBeforeSqliteUpgrade, 0)],
         ..BASE
     },
+    // Each write is followed by a base backup, and commits are slow. With some seeds, a base backup therefore begins
+    // while the entry that switches SQLite is being committed. The old timeline must still end with that entry.
+    Scenario {
+        name: "f32_a_base_backup_meets_the_switch_of_engines",
+        workload: Workload { pause_ms: 1_000, reads: 0, ..LED },
+        storage: Some(Storage { interval_ms: 60_000, archive_ms: Some(100), base_ms: Some(100), ..STORAGE }),
+        steps: &[
+            Until(Event::TimelineBegun), Lead(Named("n3")), Upgrade(Named("n1")), Wait(3_000), Upgrade(Named("n2")),
+            SlowDisk(Named("n1"), 50), SlowDisk(Named("n2"), 50), Until(Event::SqliteFingerprintChanged), Wait(1_000),
+            SlowDisk(Everyone, 0), Upgrade(Named("n3")), WRITTEN, Wait(2_000),
+        ],
+        ..BASE
+    },
     // The clock is behind for a while, and later ahead. A restore to a time before the jumps works as usual. A restore
     // to a time that the jumps have made ambiguous is refused.
     Scenario {
