@@ -68,6 +68,8 @@ pub struct History {
     violation: Option<String>,
     /// For the index of each boot (`/boot`), the name of the node that was booted.
     pub booted: BTreeMap<Index, String>,
+    /// The name of each node that has installed a snapshot, and the index of that snapshot.
+    pub snapshots: Vec<(String, Index)>,
     /// The nodes whose disks have had a fault.
     pub disturbed: BTreeSet<String>,
     /// The states that a restore in progress has gone through. They are checked only if the restore succeeds.

@@ -1,6 +1,7 @@
 //! Checks point-in-time recovery (PITR). At the end of a run, recovery points are restored from the log archive. After
 //! each entry that a restore applies, the database must be as it was when the nodes applied that entry.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
@@ -121,7 +122,8 @@ async fn wait_until_archived(world: &World, changed: Index, shared: &Shared) -> 
 /// - `clocks_agree`: no node's clock has jumped. A restore by time must then have everything that was applied before
 ///   that time, and nothing from long after it.
 /// - `is_alone`: no other cluster uses the object store.
-/// - `is_unbroken`: nothing has happened that ends a timeline, so the archive must have no gap.
+/// - `is_unbroken`: nothing has happened that ends a timeline, so the archive must have no gap, unless a quorum
+///   [lacked its entries](may_quorum_lack).
 /// - `lost`: the objects that the simulation has removed or corrupted. Recovery points that need one of them may be
 ///   gone, but the leader has to make the newest recovery point restorable again.
 pub async fn check(
@@ -145,7 +147,9 @@ pub async fn check(
     check_upgrades(&found, shared);
     // Don't count timelines with a single recovery point. A leader that was deposed during its first base backup leaves
     // such a timeline.
-    if is_unbroken && found.iter().filter(|range| range.first.index < range.last.index).count() > 1 {
+    let lasting: Vec<_> = found.iter().filter(|range| range.first.index < range.last.index).collect();
+    let mut gaps = lasting.windows(2).map(|pair| pair[0].last.index..=pair[1].first.index);
+    if is_unbroken && !gaps.all(|gap| may_quorum_lack(&gap, &shared.history().snapshots)) {
         let all: Vec<_> = found.iter().map(Range::describe).collect();
         return shared.history().record_violation(format!("archive: it has a gap without a reason: {all:?}"));
     }
@@ -200,6 +204,16 @@ pub async fn check(
             }
         }
     }
+}
+
+/// Whether a leader may have been unable to get the entries of a `gap` in the archive.
+///
+/// A node lacks the entries before a snapshot that it has installed, for example when it joined. If only the leader
+/// lacks them, another voter of its quorum has them. It takes two such nodes to form a quorum without them.
+fn may_quorum_lack(gap: &RangeInclusive<Index>, snapshots: &[(String, Index)]) -> bool {
+    let lacking: BTreeSet<_> =
+        snapshots.iter().filter(|(_, index)| gap.contains(index)).map(|(node, _)| node).collect();
+    lacking.len() >= 2
 }
 
 /// Waits until the end of the timeline that has the entry at `changed` can be restored.
@@ -357,4 +371,20 @@ async fn check_point(
         Event::RecoveryPointRestored
     });
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_snapshots_of_two_nodes_within_a_gap_explain_it() {
+        let explains = |snapshots: [(&str, Index); 2]| {
+            may_quorum_lack(&(10..=20), &snapshots.map(|(node, index)| (node.to_string(), index)))
+        };
+        assert!(explains([("n2", 10), ("n3", 20)]));
+        assert!(!explains([("n2", 12), ("n2", 15)]));
+        assert!(!explains([("n2", 9), ("n3", 15)]));
+        assert!(!explains([("n2", 15), ("n3", 21)]));
+    }
 }

@@ -145,6 +145,7 @@ impl Observer for Machine {
             Event::SnapshotBegun => state.snapshots_begun += 1,
             Event::SnapshotInstalled => {
                 state.is_corrupted = false;
+                history.snapshots.push((self.name.clone(), state.applied));
                 if std::mem::take(&mut state.snapshots_begun) > 1 {
                     history.reached.note(Event::SnapshotInstalledAfterInterruption);
                 }
