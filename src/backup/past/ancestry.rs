@@ -37,6 +37,8 @@ pub(crate) struct Ancestor {
     /// If a recovery has taken the entry `last` as the newest state in the store: when it did. Unlike `restored_at`,
     /// this is known without the end of the timeline.
     pub taken_at: Option<UnixTime>,
+    /// The earliest time at which one of its successors is known to have existed.
+    replaced_at: Option<UnixTime>,
 }
 
 /// What a timeline says about its predecessor.
@@ -93,38 +95,43 @@ impl Ancestry {
                 stored => record = stored?.map_or(record, |stored| stored.content),
             }
         }
-        let mut link =
-            Link { cluster: end.cluster_id, previous, origin, restored_ms: store.archive().times().restored_ms };
+        let link = Link { cluster: end.cluster_id, previous, origin, restored_ms: store.archive().times().restored_ms };
+        Ok(Self { ancestors: link.ancestors(&all, &record), all })
+    }
+}
+
+impl Link {
+    /// Follows this link, and then those of the timelines that it leads to.
+    fn ancestors(mut self, all: &[Range], record: &Record) -> Vec<Ancestor> {
         let mut ancestors: Vec<Ancestor> = Vec::new();
-        while let Some(ancestor) = link.follow(&all, &record)
+        while let Some(ancestor) = self.follow(all, record)
             && !ancestors.iter().any(|later| later.range.timeline.name == ancestor.range.timeline.name)
         {
+            let restored =
+                (ancestor.is_recovered && self.restored_ms > 0).then(|| UnixTime::from_millis(self.restored_ms));
+            let later = ancestors
+                .last()
+                .into_iter()
+                .flat_map(|later| later.replaced_at.into_iter().chain([later.range.first.time]));
+            let replaced_at = later.chain(restored).min();
             let Range { timeline, base, .. } = &ancestor.range;
-            link = Link {
+            self = Link {
                 cluster: timeline.cluster().into(),
                 previous: base.previous.clone(),
                 origin: base.origin(),
                 restored_ms: base.times().restored_ms,
             };
-            ancestors.push(ancestor);
+            ancestors.push(Ancestor { replaced_at, ..ancestor });
         }
-        Ok(Self { ancestors, all })
+        ancestors
     }
-}
 
-impl Link {
     fn follow(&self, all: &[Range], record: &Record) -> Option<Ancestor> {
         let named = |entry: &TimelineEntry| {
             Some((all.iter().find(|range| range.timeline.name == entry.timeline)?, entry.index))
         };
         if let Some((range, last)) = named(&self.previous) {
-            return Some(Ancestor {
-                range: range.clone(),
-                last,
-                is_recovered: false,
-                restored_at: None,
-                taken_at: None,
-            });
+            return Some(Ancestor { last, ..Ancestor::whole(range.clone()) });
         }
         let marks = &self.origin.marks;
         let (range, last) = self.origin.end.as_ref().and_then(named).or_else(|| self.by_marks(all, record))?;
@@ -141,6 +148,7 @@ impl Link {
             is_recovered: true,
             taken_at: (is_taken && self.restored_ms > 0).then(|| UnixTime::from_millis(self.restored_ms)),
             restored_at: is_exact.then(|| UnixTime::from_millis(self.restored_ms)),
+            replaced_at: None,
         })
     }
 
@@ -168,7 +176,7 @@ impl Link {
 impl Ancestor {
     /// Stands for a whole timeline, whoever has written it.
     pub(crate) fn whole(range: Range) -> Self {
-        Self { range, last: u64::MAX, is_recovered: false, restored_at: None, taken_at: None }
+        Self { range, last: u64::MAX, is_recovered: false, restored_at: None, taken_at: None, replaced_at: None }
     }
 
     /// Whether the state after the entry at `index` belongs to the cluster's past.
@@ -182,6 +190,8 @@ impl Ancestor {
         let entry = |index| RecoveryPoint::Entry { timeline: own.name.clone(), index };
         match wanted {
             RecoveryPoint::Entry { index, .. } if !self.shares(*index) => None,
+            // If its clock was ahead, a timeline seems to cover times at which the database had another state.
+            RecoveryPoint::Time { timeline: None, time } if self.replaced_at.is_some_and(|at| at <= *time) => None,
             _ if self.range.has(wanted) => Some(wanted.clone()),
             // The first base backup may end with entries that changed nothing.
             RecoveryPoint::Entry { timeline, index } => {
@@ -191,6 +201,51 @@ impl Ancestor {
             RecoveryPoint::Time { timeline, time } => {
                 (timeline.is_none() && (last.time..self.restored_at?).contains(time)).then(|| entry(last.index))
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::archive::timelines::Timeline;
+    use rqlite_store::archive::BaseBackup;
+    use rqlite_store::points::DatedEntry;
+
+    /// Returns a timeline that follows `previous`, and reaches from one second to another.
+    fn range(name: &str, previous: &str, seconds: [u64; 2]) -> Range {
+        let [first, last] = seconds.map(|at| DatedEntry { index: at, time: UnixTime::from_secs(at) });
+        let mut base = BaseBackup::default();
+        base.previous.timeline = previous.into();
+        let timeline = Timeline::new(&format!("db.history/cluster/{name}/"));
+        Range { timeline, first, last, base, proved: None, damage: None }
+    }
+
+    /// Returns the timeline from which the cluster with this `link` takes its state at `second`.
+    fn chosen(link: Link, all: &[Range], second: u64) -> Option<String> {
+        let point = RecoveryPoint::Time { timeline: None, time: UnixTime::from_secs(second) };
+        let mut ancestors = link.ancestors(all, &Record::default()).into_iter();
+        ancestors.find(|ancestor| ancestor.find(&point).is_some()).map(|ancestor| ancestor.range.timeline.name)
+    }
+
+    #[test]
+    fn a_timeline_whose_clock_was_ahead_fills_no_later_gap() {
+        let all = [range("a", "", [10, 9_000]), range("b", "a", [30, 40]), range("c", "b", [50, 60])];
+        for (second, want) in [(15, Some("a")), (35, Some("b")), (45, None), (55, Some("c")), (65, None)] {
+            let previous = TimelineEntry { timeline: "c".into(), index: u64::MAX };
+            let link = Link { cluster: "cluster".into(), previous, origin: Origin::default(), restored_ms: 0 };
+            assert_eq!(chosen(link, &all, second).as_deref(), want, "{second}");
+        }
+    }
+
+    #[test]
+    fn an_ancestor_has_no_time_after_the_recovery_from_it() {
+        let all = [range("a", "", [10, 9_000])];
+        for (second, want) in [(19, Some("a")), (20, None)] {
+            let origin =
+                Origin { end: Some(TimelineEntry { timeline: "a".into(), index: 9_000 }), ..Origin::default() };
+            let link = Link { cluster: "new".into(), previous: TimelineEntry::default(), origin, restored_ms: 20_000 };
+            assert_eq!(chosen(link, &all, second).as_deref(), want, "{second}");
         }
     }
 }
