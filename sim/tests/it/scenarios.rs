@@ -87,6 +87,7 @@ scenarios! {
     s58_entries_of_earlier_terms
 
     f32_the_history_outlives_its_leaders
+    f32_the_history_outlives_many_snapshots
     f32_the_history_outlives_snapshots
     f32_the_history_outlives_a_snapshot_and_a_voter
     f32_a_line_that_begins_twice_follows_the_old_one

@@ -53,6 +53,19 @@ pub const ALL: &[Scenario] = &[
         at_most: &[(Event::Timeline, 1)],
         ..BASE
     },
+    // Under load, one leader after the other is cut off and catches up by a snapshot, and then its successor is killed.
+    // Whoever wins the elections, the timeline goes on.
+    Scenario {
+        name: "f32_the_history_outlives_many_snapshots",
+        workload: MANY,
+        storage: Some(Storage { archive_ms: Some(10_000), ..STORAGE }),
+        steps: [[
+            Wait(1_000), Isolate(Leader), Wait(4_000), Heal, Wait(1_500), Kill(Leader), Wait(2_000), Start(Same), Wait(1_000),
+        ]; 8].as_flattened(),
+        reaches: &[Event::SnapshotInstalled],
+        at_most: &[(Event::Timeline, 1)],
+        ..BASE
+    },
     // A node that was cut off gets a snapshot, and becomes the leader before the next upload. Its own log then lacks
     // entries that aren't archived yet, so it fetches them from another node's log.
     Scenario {
