@@ -138,8 +138,9 @@ struct Planner<'a> {
     /// The tables whose rows differ.
     pairs: Vec<Pair>,
     searches: Vec<Search>,
-    /// Whether the write has dropped a table or a column that the undo doesn't restore.
-    lacks_a_table: bool,
+    /// The tables that have no pair, so that all their rows stay as they are: the write has dropped the table or one of
+    /// its columns, and the undo doesn't restore that.
+    left_out: Vec<String>,
 }
 
 /// Returns what differs between `before` and `after`.
@@ -183,7 +184,7 @@ impl<'a> Planner<'a> {
     fn find(states: &'a States, migration: Migration<'a>, obstacle: Option<String>) -> Result<Self> {
         states.clear_scratch()?;
         let mut undo =
-            Self { states, migration, obstacle, pairs: Vec::new(), searches: Vec::new(), lacks_a_table: false };
+            Self { states, migration, obstacle, pairs: Vec::new(), searches: Vec::new(), left_out: Vec::new() };
         undo.find_searches()?;
         undo.find_pairs()?;
         undo.find_rows()?;
@@ -225,19 +226,13 @@ impl<'a> Planner<'a> {
 
     fn proved(self, plan: Option<PathBuf>) -> Result<Proved> {
         let report = self.report()?;
-        let Self { states, migration, obstacle, pairs, searches, lacks_a_table } = self;
+        let Self { states, migration, obstacle, pairs, searches, left_out } = self;
         let wanted = migration.wanted.to_vec();
         let reach = migration.reach;
         // Without a separate `after`, the undo reverts everything up to the present, including what is written during
         // the planning. Such a plan has no later writes to keep, so it can't be settled.
-        let findings = states.files.after.is_some().then_some(Findings {
-            wanted,
-            reach,
-            obstacle,
-            pairs,
-            searches,
-            lacks_a_table,
-        });
+        let findings =
+            states.files.after.is_some().then_some(Findings { wanted, reach, obstacle, pairs, searches, left_out });
         Ok(Proved { report, plan, findings })
     }
 }

@@ -12,7 +12,7 @@ impl Planner<'_> {
     pub(super) fn keep_dependents(&self) -> Result<()> {
         use Fate::{Changed, GoesBack, HasMovedValue, MayBeMoved};
         let states = self.states;
-        if self.lacks_a_table {
+        if !self.left_out.is_empty() {
             self.keep_possible_copies()?;
         }
         if !states.exists(&format!("main.change WHERE {CONFLICTS}"))? {

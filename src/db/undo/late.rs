@@ -26,7 +26,7 @@ pub struct Findings {
     pub(super) obstacle: Option<String>,
     pub(super) pairs: Vec<Pair>,
     pub(super) searches: Vec<Search>,
-    pub(super) lacks_a_table: bool,
+    pub(super) left_out: Vec<String>,
 }
 
 /// The outcome of settling a plan.
@@ -50,9 +50,9 @@ pub fn settle(
     if !states.advance(latest, deletions)? {
         return Ok(Settled::Outdated);
     }
-    let Findings { wanted, reach, obstacle, pairs, searches, lacks_a_table } = findings;
+    let Findings { wanted, reach, obstacle, pairs, searches, left_out } = findings;
     let migration = Migration::find(states, &wanted, reach)?;
-    match (Planner { states, migration, obstacle, pairs, searches, lacks_a_table }).settle(plan) {
+    match (Planner { states, migration, obstacle, pairs, searches, left_out }).settle(plan) {
         Err(Error::Refused(_)) => Ok(Settled::Outdated),
         settled => settled,
     }

@@ -96,7 +96,7 @@ impl<'a> Planner<'a> {
                 let is_indexed = old.into_iter().chain(new).any(|table| indexed.contains(&&*table.name));
                 match self.pair((old, new, way), is_indexed)? {
                     Some(pair) => self.pairs.push(pair),
-                    None => self.lacks_a_table = true,
+                    None => self.left_out.extend(old.map(|table| table.name.clone())),
                 }
             }
         }

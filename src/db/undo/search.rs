@@ -280,7 +280,8 @@ impl Planner<'_> {
     /// Whether the undo keeps a row that may be in the index.
     fn holds_rows(&self, search: &Search) -> Result<bool> {
         let feeding = if search.feeders.is_empty() { "TRUE".into() } else { self.feeding(&search.feeders) };
-        self.states.exists(&format!("main.change WHERE {STAYS} AND {feeding}"))
+        let is_left_out = self.left_out.iter().any(|name| search.feeders.is_empty() || search.feeders.contains(name));
+        Ok(is_left_out || self.states.exists(&format!("main.change WHERE {STAYS} AND {feeding}"))?)
     }
 
     /// Whether the index is reverted as a whole, by its shadow tables, and not document by document.

@@ -65,7 +65,14 @@ impl Planner<'_> {
             let is_virtual = own.table().is_virtual && own.way == Way::Replace;
             let name = own.stands_for.as_ref().or(is_virtual.then(|| &own.table().name));
             let Some(follower) = name.and_then(|name| before.table(name)) else { continue };
-            let feeders = feeding([before.feeders(follower), after.feeders(follower)].concat());
+            let names = [before.feeders(follower), after.feeders(follower)].concat();
+            if let Some(feeder) = self.left_out.iter().find(|name| names.contains(&name.as_str()))
+                && states.exists(&format!("main.change w WHERE {}", own.going()))?
+            {
+                let name = &follower.name;
+                return Err(Error::Refused(format!("{name} can't be kept in step with {feeder}, whose rows stay")));
+            }
+            let feeders = feeding(names);
             let pairs = list(feeders.iter().chain([&own]).map(|pair| pair.number.to_string()));
             let rows = format!("main.change w WHERE pair IN ({pairs})");
             // Rows with the same value of `knot` form a group: if one is kept, all are. If the keys don't show which

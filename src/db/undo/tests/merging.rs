@@ -217,6 +217,38 @@ fn rows_go_back_although_the_schema_does_not() {
 }
 
 #[test]
+fn a_virtual_table_does_not_go_back_without_the_table_that_feeds_it() {
+    for options in ["content=t, content_rowid=id", "content=''", "tokenize=ascii"] {
+        let setup = format!(
+            "CREATE TABLE t(id INTEGER PRIMARY KEY, a, note NOT NULL); CREATE VIRTUAL TABLE f USING fts5(a, {options});
+             CREATE TRIGGER come AFTER INSERT ON t BEGIN INSERT INTO f(rowid, a) VALUES(new.id, new.a); END;
+             CREATE TABLE other(a); INSERT INTO other VALUES(1); INSERT INTO t VALUES(1, 'some words', 'x')"
+        );
+        let removal = if options.contains("content") { "(f, rowid, a) VALUES('delete', 1, 'some words')" } else { "" };
+        let removal = if removal.is_empty() { "DELETE FROM f".into() } else { format!("INSERT INTO f{removal}") };
+        // The later write keeps the schema as it is, so `t` doesn't get its column back, and its rows stay too.
+        let migration = "ALTER TABLE t DROP COLUMN note; CREATE TABLE new(a)";
+        let later = "INSERT INTO new VALUES(1)";
+        let obstacle = "the table new has been written to since";
+        let found = "SELECT group_concat(rowid) FROM f('words')";
+        check(
+            &setup,
+            &[
+                [&format!("INSERT INTO t VALUES(2, 'new words', 'y'); {migration}"), later, obstacle, found, "1,2"],
+                [&format!("DELETE FROM t; {removal}; {migration}"), later, obstacle, found, ""],
+                [
+                    &format!("DELETE FROM other; {migration}"),
+                    later,
+                    &format!("the schema stays: {obstacle};other 1 0 0 0;"),
+                    found,
+                    "1",
+                ],
+            ],
+        );
+    }
+}
+
+#[test]
 fn a_settlement_has_only_what_has_changed() {
     let setup = "CREATE TABLE t(id INTEGER PRIMARY KEY, body, views);
         WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 500) INSERT INTO t SELECT i, randomblob(2000), 0 FROM n";
