@@ -28,7 +28,7 @@ pub struct Queue {
     current: Option<Current>,
     /// Full files that were not synced yet.
     unsynced: Vec<Box<dyn File>>,
-    /// Whether files were created since the last sync.
+    /// Whether the names of some files may not be durable yet.
     has_new_names: bool,
     /// Limit on the bytes of all files.
     max: u64,
@@ -102,6 +102,12 @@ impl Queue {
             file.set_len(end)?;
             last.length = end;
         }
+        // A process that was killed may have left changes that it hadn't synced. They are kept if a snapshot has moved
+        // `next` beyond them, and the next checkpoint then relies on them.
+        for part in &list {
+            disk.open(&directory.join(file::name(part.first)), Open::Write)?.sync()?;
+        }
+        let has_new_names = !list.is_empty();
         let (committed, receiver) = watch::channel(next);
         let files = Files { disk: disk.clone(), directory, list: Mutex::new(list), committed: receiver };
         Ok(Self {
@@ -109,7 +115,7 @@ impl Queue {
             next,
             current: None,
             unsynced: Vec::new(),
-            has_new_names: false,
+            has_new_names,
             max,
             delivered: 0,
             last_entry: None,

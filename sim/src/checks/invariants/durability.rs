@@ -69,6 +69,9 @@ pub fn check_state(disk: &SimDisk, data: &Path, state: &DbState, has_moved: bool
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use rqlite::db::changes::{Change, Queue};
     use rqlite::world::Open;
 
     use super::*;
@@ -91,5 +94,20 @@ mod tests {
         assert!(check_state(&disk, data, &state, true).unwrap_err().contains("isn't durable at Some(5000)"));
         main.sync().unwrap();
         assert_eq!(check_state(&disk, data, &state, true), Ok(()));
+    }
+
+    #[test]
+    fn changes_that_a_killed_process_has_left_become_durable_when_a_snapshot_passes_them() {
+        let disk = SimDisk::new(1);
+        let shared: Arc<dyn Disk> = Arc::new(disk.clone());
+        let open = |next| Queue::open(&shared, "/cdc".into(), next, u64::MAX).unwrap();
+        let mut killed = open(0);
+        killed.push(Change::default()).unwrap();
+        killed.publish().unwrap();
+        drop(killed);
+        let file = Path::new("/cdc/00000000000000000000.changes");
+        assert!(disk.first_volatile(file).is_some());
+        open(5).sync().unwrap();
+        assert_eq!(disk.first_volatile(file), None);
     }
 }
