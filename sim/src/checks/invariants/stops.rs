@@ -40,8 +40,10 @@ pub fn check_copy(original: &str, address: &str, reason: &str) -> Result<(), Str
 /// Checks that a node refused a `peers.json` that tells it to recover alone while its cluster is running.
 pub fn check_refused_recovery(reason: &str) -> Result<(), String> {
     // The node gives the second reason if only some of the others answer, for example while one restarts for an
-    // upgrade. It gives the third if it has only just joined again.
-    let refusals = ["the other nodes of the cluster are running", LEFT_OUT, "hasn't caught up"];
+    // upgrade. It gives the third if it has only just joined again, and the fourth if it still waits for the database
+    // of a takeover.
+    let refusals =
+        ["the other nodes of the cluster are running", LEFT_OUT, "hasn't caught up", "so it has no data to recover"];
     ensure!(
         refusals.iter().any(|refusal| reason.contains(refusal)),
         "stops: a recovery next to a running cluster was not refused: {reason}"
