@@ -5,6 +5,13 @@
 #include <sys/resource.h>
 #endif
 
+/* Makes all threads that start from now on share one arena of glibc's allocator. */
+void rqlite_share_one_arena(void) {
+#ifdef __GLIBC__
+  mallopt(M_ARENA_MAX, 1);
+#endif
+}
+
 /*
 ** Makes the allocators reserve less memory, because a limit on the process's memory also counts memory that is reserved
 ** but not used. This function runs before `main`, and thus before anything is reserved.
@@ -30,7 +37,7 @@ __attribute__((constructor)) static void reserve_little(void) {
   ** Under such a limit, all threads share one arena.
   */
   struct rlimit addresses;
-  if (getrlimit(RLIMIT_AS, &addresses) == 0 && addresses.rlim_cur != RLIM_INFINITY) mallopt(M_ARENA_MAX, 1);
+  if (getrlimit(RLIMIT_AS, &addresses) == 0 && addresses.rlim_cur != RLIM_INFINITY) rqlite_share_one_arena();
 #endif
 }
 

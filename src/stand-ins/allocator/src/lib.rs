@@ -16,7 +16,12 @@ const KEPT_BLOCK_MIN: u64 = 2 << 20;
 /// soon as it is freed.
 const KEPT_BLOCK_PART: u64 = 128;
 
+/// Up to this many bytes of memory, all threads share one arena of the C library's allocator. With more, each has its
+/// own, so that concurrent reads don't wait for each other.
+const SHARED_ARENA_MEMORY_MAX: u64 = 1 << 30;
+
 unsafe extern "C" {
+    safe fn rqlite_share_one_arena();
     safe fn rqlite_return_blocks_from(kib: c_long);
 }
 
@@ -24,9 +29,15 @@ unsafe extern "C" {
 ///
 /// mimalloc keeps a freed block for a while, because getting new memory from the system is slow. With little memory,
 /// the large blocks that one request has freed would add up with those of the next request, and exceed the limit.
+///
+/// The same holds for the many small blocks that SQLite gets from the C library to prepare a long statement. Once they
+/// are freed, they may stay in the arena of that thread, where no other thread can use them.
 pub fn adapt_to(memory: u64) {
     let kib = (memory / KEPT_BLOCK_PART).max(KEPT_BLOCK_MIN) >> 10;
     rqlite_return_blocks_from(c_long::try_from(kib).unwrap_or(c_long::MAX));
+    if memory <= SHARED_ARENA_MEMORY_MAX {
+        rqlite_share_one_arena();
+    }
 }
 
 /// mimalloc as Rust's allocator. Unlike [`mimalloc::MiMalloc`], it calls the slower functions for aligned blocks only
