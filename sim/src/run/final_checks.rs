@@ -31,6 +31,9 @@ const TRIES: usize = 60;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of requests that a node can answer without work.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How many requests a round of the log archive with a base backup sends to the object store, one after the other. With
+/// a short interval, they take longer than the interval itself.
+const BASE_ROUND_REQUESTS: u32 = 30;
 /// A read that goes through the log.
 const STRONG_READ: &str = "/db/query?level=strong&q=SELECT%201";
 
@@ -111,7 +114,8 @@ pub async fn check_everything(
             if let Some(every) = store.archive_interval() {
                 let world = machines[0].restorer(&Random::new(index), false, shared);
                 // A round also waits for the checkpoints of others, such as a full backup or a `VACUUM`.
-                let delay_max = || 2 * every + options.conditions.round_time() + fsync_time();
+                let requests = BASE_ROUND_REQUESTS * Duration::from_millis(2 * options.latency_ms.1);
+                let delay_max = || 2 * every + options.conditions.round_time() + requests + fsync_time();
                 archive::check_in_time(&world, index, ready, delay_max, shared).await;
             }
             store.check(index, options, shared).await;
