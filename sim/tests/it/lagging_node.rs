@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use hyper::Method;
+use serde_json::json;
 use tokio::time::sleep;
 
 use crate::script::{
-    self, CALL_TIMEOUT, CREATE, INSERT, NODES, NON_VOTER, Pair, begin_with_table, execute, hand_over, insert_large_row,
-    leader_position, retry_get, retry_post, rows_at_once,
+    self, BACKUP, CALL_TIMEOUT, CREATE, INSERT, NAME, NODES, NON_VOTER, Pair, Scene, begin_with_table, execute,
+    hand_over, insert_large_row, leader_position, retry_get, retry_post, rows_at_once,
 };
 
 /// The entry is lost on its way, and the leader takes a while to notice that.
@@ -85,6 +86,38 @@ fn the_backup_of_a_new_leader_has_all_acknowledged_writes() {
             }
         };
         assert!(String::from_utf8_lossy(&backup).contains("CREATE TABLE last"), "the backup lacks the last write");
+    });
+}
+
+/// As above, no follower is told of the last commit. The new leader's disk is slow, so for a while it has a follower, but
+/// doesn't know that the write is committed. A follower answers time travel by itself only if it has the log archive.
+#[test]
+fn time_travel_on_a_follower_of_a_new_leader_has_all_acknowledged_writes() {
+    script::with_store("0..1", async |scene: Scene| {
+        let settings = scene.settings(true, NAME, &json!({"interval": "1h", "history": {"every": "1s"}}));
+        let mut nodes = scene.start_three(&settings, BACKUP).await;
+        execute(&mut nodes[0].client, CREATE).await;
+        let leader = nodes.iter().position(script::Node::leads).expect("there is a leader");
+        nodes.rotate_left(leader);
+        let [mut old, new, mut third] = nodes;
+        old.wait_for_archive().await;
+        retry_get(&mut third.client, "/readyz?sync").await;
+
+        let names = [&old, &new, &third].map(|node| node.name().to_string());
+        let [leader, successor, follower] = names.each_ref().map(String::as_str);
+        turmoil::partition(leader, follower);
+        new.slow_down("raft-log", Duration::from_millis(300));
+        let cut = async {
+            sleep(Duration::from_millis(100)).await;
+            turmoil::partition_oneway(leader, successor);
+        };
+        tokio::join!(execute(&mut old.client, INSERT), cut);
+        old.kill().await;
+
+        // From now on, "a second ago" lies after the write.
+        sleep(Duration::from_millis(1_010)).await;
+        let rows = third.wait_for("time travel", async |client| rows_at_once(client, "at=1s").await).await;
+        assert_eq!(rows, 1);
     });
 }
 

@@ -265,8 +265,8 @@ async fn catch_up(call: &Call, timeout: Duration) -> Result<(), Failure> {
         store.consistency().read_index(timeout).await?;
         return Ok(());
     }
-    match call.open()?.cluster.describe(&leader.node.raft_addr, timeout).await {
-        Ok(leader) if store.consistency().catch_up(leader.commit_index, timeout).await => Ok(()),
+    match call.open()?.cluster.confirmed_index(&leader.node.raft_addr, timeout).await {
+        Ok(index) if store.consistency().catch_up(index, timeout).await => Ok(()),
         Ok(_) => retry(BEHIND),
         Err(error) => retry(&format!("cannot ask the leader whether this node has the latest writes: {error}")),
     }
