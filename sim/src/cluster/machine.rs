@@ -21,13 +21,13 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::archive;
-use super::shared::Shared;
+use super::shared::{Phase, Shared};
 use crate::checks::invariants::{stops, takeover};
 use crate::driver::Driver;
 use crate::plan::options::Options;
 use crate::random::Random;
 use crate::world::chaos::SimChaos;
-use crate::world::clock::SimClock;
+use crate::world::clock::{self, SimClock};
 use crate::world::disk::SimDisk;
 use crate::world::entropy::{SimEntropy, Unseeded};
 use crate::world::gate::SimGate;
@@ -60,6 +60,8 @@ pub struct Machine {
 struct ProcessState {
     /// Number of the process, from 1.
     process: u64,
+    /// The simulated time at which the process began.
+    began: Duration,
     /// Whether the process has ended by itself.
     has_ended: bool,
     /// Whether disk faults have been injected since the process began, or were still active when it began. Only then
@@ -174,6 +176,7 @@ impl Machine {
         let process = {
             let mut state = self.state();
             state.process += 1;
+            state.began = clock::elapsed();
             state.is_upgraded = state.is_to_be_upgraded;
             state.recomputes_until = 0;
             state.process
@@ -236,6 +239,7 @@ impl Machine {
             Err(reason) => reason,
         };
         self.shared.trace.line(format_args!("{} stop {reason}", self.name));
+        let is_store_failing = self.shared.phase() < Phase::Healed;
         let mut history = self.shared.history();
         if let Some(copied) = &state.copied {
             // The process's remaining tasks would still answer other nodes. Normally the next restart ends them, but
@@ -256,7 +260,9 @@ impl Machine {
             history.reached.note(Event::Stop);
             let is_disturbed = state.is_disturbed || history.disturbed.iter().any(|node| stops::blames(&reason, node));
             let awaits_member = history.members.of(self.name()).is_to_recover && stops::finds_member_left_out(&reason);
-            history.record_check(stops::check(&reason, is_disturbed || state.is_left_behind || awaits_member));
+            let lacks_store = is_store_failing && stops::gives_up_download(&reason, clock::elapsed() - state.began);
+            let has_cause = is_disturbed || state.is_left_behind || awaits_member || lacks_store;
+            history.record_check(stops::check(&reason, has_cause));
         }
     }
 

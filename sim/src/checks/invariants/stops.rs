@@ -3,6 +3,13 @@
 //! A failing disk is a good reason: after a failed fsync, a node can't know what is on its disk, and it must not skip
 //! an entry that it can't apply.
 
+use std::time::Duration;
+
+use rqlite::backup::auto_restore::DOWNLOAD_FAILED;
+
+/// The default of the setting `timeout`, and the lowest value that a run has.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
+
 const LEFT_OUT: &str = "leaves it out, so there could be two clusters";
 
 /// Checks a node that stopped or failed to start, and reported `reason`. `is_disturbed` says whether disk faults were
@@ -17,6 +24,14 @@ pub fn check(reason: &str, is_disturbed: bool) -> Result<(), String> {
 /// starts from. A failed automatic restore stops the leader, and the next leader tries again.
 pub fn blames(reason: &str, node: &str) -> bool {
     reason.starts_with("failed to auto-restore") && reason.contains(&format!("node {node}: cannot stage the load"))
+}
+
+/// Whether a process that has run for `lifetime` has given up the download of its backup, and has tried long enough.
+/// That is allowed only while the object store fails. The next process tries again.
+///
+/// Source: `docs/reference/backup-settings.md`, `timeout`.
+pub fn gives_up_download(reason: &str, lifetime: Duration) -> bool {
+    reason.starts_with(DOWNLOAD_FAILED) && lifetime >= RESTORE_TIMEOUT
 }
 
 /// Whether a node has refused its `peers.json` because a member that the file leaves out is running. The operator leaves
@@ -68,6 +83,14 @@ mod tests {
                 .is_ok()
         );
         assert!(check_refused_recovery("node id n1 is in use at x1:4002").is_err());
+    }
+
+    #[test]
+    fn a_download_may_be_given_up_only_after_its_timeout() {
+        let reason = format!("{DOWNLOAD_FAILED}409 Conflict");
+        assert!(gives_up_download(&reason, RESTORE_TIMEOUT));
+        assert!(!gives_up_download(&reason, RESTORE_TIMEOUT / 2));
+        assert!(!gives_up_download("sync of the log failed", RESTORE_TIMEOUT));
     }
 
     #[test]
