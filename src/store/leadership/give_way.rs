@@ -44,6 +44,14 @@ pub async fn watch(store: Store) {
                 watched = Some(term);
                 watch_term(parts, || changes.led_term() == Some(term)).await;
                 parts.raft.network.reports.set_leaders_trouble(None);
+                // A leader that has given up keeps its role until the next election. If a quorum answers it meanwhile,
+                // it counts as the leader again, and later requests must wait for its successor.
+                while changes.led_term() == Some(term) {
+                    parts.leadership.note_quorum();
+                    if timeout(parts.options.timing.heartbeat_timeout / CHECKS, changes.next()).await == Ok(false) {
+                        return;
+                    }
+                }
             }
             None if changes.next().await => {}
             None => return,
