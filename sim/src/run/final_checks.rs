@@ -283,20 +283,27 @@ async fn index_in_status(client: &mut Client, at: usize, pointer: &str) -> Resul
     ask_until(client, at, (Method::GET, "/status", ""), SHORT_TIMEOUT, index).await
 }
 
-/// Checks that all nodes reach the same index, now that nobody writes any more.
+/// Checks that all nodes reach the same index, now that no client writes any more.
+///
+/// The leader may still write by itself, for example to record backups. With slow disks, the nodes are then never seen at
+/// the same index. In the end, each must therefore have what any of them had when half of the time was over.
 async fn check_convergence(client: &mut Client, names: &[String], shared: &Shared) {
     let mut applied = BTreeMap::new();
-    for _ in 0..TRIES {
+    let mut halfway = BTreeMap::new();
+    for round in 0..TRIES {
         for (at, name) in names.iter().enumerate() {
             let index = index_in_status(client, at, "/store/raft/applied_index").await;
             applied.insert(name.clone(), index.ok());
         }
-        if invariants::convergence::check(&applied).is_ok() {
+        if invariants::convergence::check(&applied, &applied).is_ok() {
             return;
+        }
+        if round == TRIES / 2 {
+            halfway.clone_from(&applied);
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    shared.history().record_check(invariants::convergence::check(&applied));
+    shared.history().record_check(invariants::convergence::check(&halfway, &applied));
 }
 
 /// Makes calls whose clients disconnect, then checks that no temporary file is left over.

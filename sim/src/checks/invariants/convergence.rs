@@ -5,10 +5,13 @@ use std::collections::BTreeMap;
 
 use crate::checks::operations::Index;
 
-/// Compares the applied indexes of all nodes, a long time after all faults were healed.
-pub fn check(applied: &BTreeMap<String, Option<Index>>) -> Result<(), String> {
-    let highest = applied.values().max().copied().flatten();
-    match applied.iter().find(|(_, index)| **index != highest || index.is_none()) {
+/// The index that each node has applied. `None`: it doesn't answer.
+pub type Applied = BTreeMap<String, Option<Index>>;
+
+/// Checks that every node has `now` applied what any node had applied `earlier`.
+pub fn check(earlier: &Applied, now: &Applied) -> Result<(), String> {
+    let highest = earlier.values().max().copied().flatten();
+    match now.iter().find(|(_, index)| **index < highest || index.is_none()) {
         None => Ok(()),
         Some((node, index)) => {
             Err(format!("convergence: {node} has applied {index:?}, others {highest:?}, after all faults were healed"))
@@ -23,11 +26,13 @@ mod tests {
     #[test]
     fn a_node_that_stays_behind_is_found() {
         let nodes = |indexes: &[Option<Index>]| {
-            indexes.iter().enumerate().map(|(n, index)| (format!("n{n}"), *index)).collect::<BTreeMap<_, _>>()
+            indexes.iter().enumerate().map(|(n, index)| (format!("n{n}"), *index)).collect::<Applied>()
         };
-        assert!(check(&nodes(&[Some(7), Some(7)])).is_ok());
-        assert!(check(&nodes(&[Some(7), Some(6)])).is_err());
-        assert!(check(&nodes(&[Some(7), None])).is_err());
-        assert!(check(&nodes(&[None])).is_err());
+        let passes = |earlier, now| check(&nodes(earlier), &nodes(now)).is_ok();
+        assert!(passes(&[Some(7), Some(6)], &[Some(7), Some(7)]));
+        assert!(passes(&[Some(7), Some(6)], &[Some(9), Some(8)]));
+        assert!(!passes(&[Some(7), Some(6)], &[Some(7), Some(6)]));
+        assert!(!passes(&[Some(7), Some(7)], &[Some(7), None]));
+        assert!(!passes(&[None], &[None]));
     }
 }
