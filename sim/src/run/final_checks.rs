@@ -113,9 +113,10 @@ pub async fn check_everything(
         if let Some(index) = changed {
             if let Some(every) = store.archive_interval() {
                 let world = machines[0].restorer(&Random::new(index), false, shared);
-                // A round also waits for the checkpoints of others, such as a full backup or a `VACUUM`.
+                // A change that has just missed a round waits for the end of that round, and for the next one. A round
+                // also waits for the checkpoints of others, such as a full backup or a `VACUUM`.
                 let requests = BASE_ROUND_REQUESTS * Duration::from_millis(2 * options.latency_ms.1);
-                let delay_max = || 2 * every + options.conditions.round_time() + requests + fsync_time();
+                let delay_max = || 2 * (every + options.conditions.round_time()) + requests + fsync_time();
                 archive::check_in_time(&world, index, ready, delay_max, shared).await;
             }
             store.check(index, options, shared).await;
