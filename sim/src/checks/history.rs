@@ -51,6 +51,8 @@ pub struct History {
     /// For each node, the highest index that reads of its own data (level `none`) have shown. A new process of the node
     /// may start with an older state.
     local_baselines: BTreeMap<String, Index>,
+    /// For each node, how many processes have started.
+    starts: BTreeMap<String, u64>,
     leaders: Leaders,
     /// When each former leader last got a successor.
     succeeded: BTreeMap<String, Duration>,
@@ -321,6 +323,13 @@ impl History {
     pub fn begin(&mut self, node: &str) {
         self.local_baselines.remove(node);
         self.terms.remove(node);
+        *self.starts.entry(node.into()).or_default() += 1;
+    }
+
+    /// Returns how many processes of `node` have started. If that changes during a call, the answer may come from the
+    /// earlier process, and says nothing about the data of the present one.
+    pub fn starts(&self, node: &str) -> u64 {
+        self.starts.get(node).copied().unwrap_or_default()
     }
 
     /// The highest index that any client has observed. No later answer may show an older state.

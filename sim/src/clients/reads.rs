@@ -25,12 +25,14 @@ pub const LEVELS: [&str; 4] = ["none", "weak", "strong", "linearizable"];
 struct Baselines {
     cluster: Index,
     node: Index,
+    /// The process of the node to which `node` applies.
+    starts: u64,
 }
 
 impl Baselines {
     fn now(node: &str, shared: &Shared) -> Self {
         let history = shared.history();
-        Self { cluster: history.baseline(), node: history.local_baseline(node) }
+        Self { cluster: history.baseline(), node: history.local_baseline(node), starts: history.starts(node) }
     }
 }
 
@@ -156,7 +158,7 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
             history.record_check(result);
             if answer.is_forwarded {
                 history.read("none", baselines.cluster, mark);
-            } else {
+            } else if history.starts(&node) == baselines.starts {
                 history.read_local(&node, baselines.node, mark);
             }
             true
@@ -173,12 +175,14 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
 /// Waits until a node says that it is in sync with its leader, then reads the node's own data.
 pub async fn read_in_sync(client: &mut Client, shared: &Shared) -> bool {
     let node = client.server().to_string();
-    let baseline = shared.history().baseline();
+    let baselines = Baselines::now(&node, shared);
     let result = client.get("/readyz?sync&timeout=4s", Duration::from_secs(5)).await;
     if !result.is_ok_and(|answer| answer.status == 200) {
         return false;
     }
-    shared.history().catch_up(&node, baseline);
+    if shared.history().starts(&node) == baselines.starts {
+        shared.history().catch_up(&node, baselines.cluster);
+    }
     read_at(client, "none", Duration::from_secs(1), shared).await
 }
 
@@ -212,10 +216,10 @@ async fn read_as(client: &mut Client, level: &str, query: &str, options: CallOpt
             if query == MARK {
                 history.record_check(reads::check_total(result["values"][0][3].as_i64()));
             }
-            if is_local {
-                history.read_local(&node, baselines.node, mark);
-            } else {
+            if !is_local {
                 history.read(level, baselines.cluster, mark);
+            } else if history.starts(&node) == baselines.starts {
+                history.read_local(&node, baselines.node, mark);
             }
             true
         }
