@@ -239,7 +239,8 @@ impl Machine {
             Err(reason) => reason,
         };
         self.shared.trace.line(format_args!("{} stop {reason}", self.name));
-        let is_store_failing = self.shared.phase() < Phase::Healed;
+        let has_faulty_store = self.options.storage.as_ref().is_some_and(|it| it.refused > 0 || it.unanswered > 0);
+        let is_store_failing = has_faulty_store && self.shared.phase() < Phase::Healed;
         let mut history = self.shared.history();
         if let Some(copied) = &state.copied {
             // The process's remaining tasks would still answer other nodes. Normally the next restart ends them, but

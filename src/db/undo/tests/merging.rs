@@ -218,14 +218,15 @@ fn rows_go_back_although_the_schema_does_not() {
 
 #[test]
 fn a_virtual_table_does_not_go_back_without_the_table_that_feeds_it() {
-    for options in ["content=t, content_rowid=id", "content=''", "tokenize=ascii"] {
+    let by_command = "INSERT INTO f(f, rowid, a) VALUES('delete', 1, 'some words')";
+    for (options, removal) in
+        [("content=t, content_rowid=id", by_command), ("content=''", by_command), ("tokenize=ascii", "DELETE FROM f")]
+    {
         let setup = format!(
             "CREATE TABLE t(id INTEGER PRIMARY KEY, a, note NOT NULL); CREATE VIRTUAL TABLE f USING fts5(a, {options});
              CREATE TRIGGER come AFTER INSERT ON t BEGIN INSERT INTO f(rowid, a) VALUES(new.id, new.a); END;
              CREATE TABLE other(a); INSERT INTO other VALUES(1); INSERT INTO t VALUES(1, 'some words', 'x')"
         );
-        let removal = if options.contains("content") { "(f, rowid, a) VALUES('delete', 1, 'some words')" } else { "" };
-        let removal = if removal.is_empty() { "DELETE FROM f".into() } else { format!("INSERT INTO f{removal}") };
         // The later write keeps the schema as it is, so `t` doesn't get its column back, and its rows stay too.
         let migration = "ALTER TABLE t DROP COLUMN note; CREATE TABLE new(a)";
         let later = "INSERT INTO new VALUES(1)";
