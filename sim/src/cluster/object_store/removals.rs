@@ -14,6 +14,12 @@ impl Store {
         self.archived_names(shared).iter().for_each(|name| self.lose(name, shared));
     }
 
+    /// Removes the objects that have the pages of the cluster's base backups.
+    pub fn remove_pages(&self, shared: &Shared) {
+        let names = self.archived_names(shared);
+        names.iter().filter(|name| name.contains("/pages/")).for_each(|name| self.lose(name, shared));
+    }
+
     /// Removes the cluster's full backups and base backups of the states from `index` on, and the log segments that
     /// begin there or later.
     pub fn remove_from(&self, index: Index, shared: &Shared) {

@@ -52,10 +52,13 @@ impl Exercises<'_> {
         match (random.below(4), self.machines) {
             (0, _) if has_archive => self.remove_the_timeline(store).await?,
             (1 | 2, [only]) if has_archive && store.lost().is_empty() => self.damage_the_only_node(only).await?,
+            (3, _) if has_archive => {
+                self.wait_until_stored(written, has_archive).await?;
+                self.remove_the_pages(store).await?;
+            }
             _ => {}
         }
-        let violation = format!("archive: the change at {written} never reaches the store");
-        wait_until(&violation, async || self.reported_index(has_archive).await >= Some(written)).await?;
+        self.wait_until_stored(written, has_archive).await?;
 
         self.machines.iter().for_each(|machine| machine.gate.close_after(0));
         sleep(LAST_REQUESTS).await;
@@ -102,6 +105,11 @@ impl Exercises<'_> {
         .await
     }
 
+    async fn wait_until_stored(&self, written: Index, has_archive: bool) -> Checked {
+        let violation = format!("archive: the change at {written} never reaches the store");
+        wait_until(&violation, async || self.reported_index(has_archive).await >= Some(written)).await
+    }
+
     /// Returns the index up to which the leader says that the object store has all writes.
     async fn reported_index(&self, has_archive: bool) -> Option<Index> {
         let status = self.client_of(self.leader()).get("/status?key=auto_backups", CALL_TIMEOUT).await.ok()?.json()?;
@@ -114,12 +122,26 @@ impl Exercises<'_> {
         self.note(Event::TimelineRemoved);
         wait_until("archive: it was removed, and doesn't begin again", async || {
             self.try_write(self.leader()).await;
-            sleep(Duration::from_secs(2)).await;
-            let source = Target::Only(RecoverySource::Archive);
-            let mut random = Random::new(self.shared.history().next_id());
-            recover(self.leader(), source, &mut random, self.shared).await.is_ok()
+            self.is_soon_restorable().await
         })
         .await
+    }
+
+    /// Removes the pages of all base backups. The leader must make a new base backup, although nobody writes.
+    ///
+    /// Objects are lost in the chaos phase too. But the writes of that phase nearly always cause a base backup anyway.
+    async fn remove_the_pages(&self, store: &Store) -> Checked {
+        // Let a base backup that the last write has caused end first.
+        sleep(Duration::from_secs(5)).await;
+        store.remove_pages(self.shared);
+        wait_until("archive: an idle leader doesn't replace lost pages", async || self.is_soon_restorable().await).await
+    }
+
+    /// Whether the newest state can be recovered from the log archive after a short pause.
+    async fn is_soon_restorable(&self) -> bool {
+        sleep(Duration::from_secs(2)).await;
+        let mut random = Random::new(self.shared.history().next_id());
+        recover(self.leader(), Target::Only(RecoverySource::Archive), &mut random, self.shared).await.is_ok()
     }
 
     /// Damages a page of a node that no other node can repair. It must notice that, and refuse writes from then on.
