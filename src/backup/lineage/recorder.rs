@@ -196,6 +196,11 @@ impl Recorder {
             cache.term = term;
         }
         let descent = archive.descent().await.ok_or(RoundError::Early)?;
+        // The descent waits for the state machine, which may be slow. A leader that was deposed meanwhile would record
+        // entries of the next term as its own, and its successor would take it for a copy of its disk.
+        if Some(self.store.leadership().term()) != term {
+            return Err(Error::Changed.into());
+        }
         let process = self.store.members().identity().hello().run;
         let mut record = cache.record.clone();
         let leader = record.leader(&descent, &process);
