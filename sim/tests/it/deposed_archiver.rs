@@ -1,5 +1,4 @@
-//! A round of the log archive that is held up by the object store, and continues when its node leads for the second
-//! time. What the round has read in the first term is outdated by then.
+//! Rounds of the log archive that go on after their leader was deposed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +22,8 @@ enum Next {
     Nothing,
 }
 
+/// A round is held up by the object store, and continues when its node leads for the second time. What the round has read
+/// in the first term is outdated by then.
 #[test]
 fn a_round_from_an_earlier_term_does_not_replace_the_timeline_of_a_later_leader() {
     script::with_store("0..1", async |scene: Scene| {
@@ -65,7 +66,52 @@ fn a_round_from_an_earlier_term_does_not_replace_the_timeline_of_a_later_leader(
         first.write().await;
         let after = first.wait_for_archive().await;
 
-        let timeline = |point: &str| point.split('/').next().unwrap().to_string();
         assert_eq!(timeline(&after), timeline(&before));
     });
+}
+
+/// With a slow state machine, a round goes on for a while after a quorum has last confirmed its leader. By then, that
+/// node may have applied entries of its successor.
+#[test]
+fn a_slow_leader_that_is_deposed_does_not_end_the_timeline() {
+    script::with_store("0..1", async |scene: Scene| {
+        const JOB: Duration = Duration::from_millis(500);
+        // After a stale answer, the leader reads the record again, and has a quorum confirm it before it writes.
+        let is_stale = Arc::new(Mutex::new(false));
+        let shared = is_stale.clone();
+        scene.decide(move |what, key| {
+            let is_check = what == "HeadObject" && key.ends_with("/lineage.json");
+            Some(if is_check && std::mem::take(&mut *shared.lock()) { Outcome::Stale } else { Outcome::Done })
+        });
+        let settings = scene.settings(true, NAME, &json!({"interval": "1h", "history": {"every": "1s"}}));
+        let mut nodes = scene.start_three(&settings, BACKUP).await;
+        nodes[0].write().await;
+        let leader = nodes.iter().position(script::Node::leads).expect("there is a leader");
+        nodes.rotate_left(leader);
+        let [mut first, mut slow, _third] = nodes;
+        let before = first.wait_for_archive().await;
+        // Depose the slow leader at each step of the round that archives its first write.
+        for jobs in 0..16 {
+            hand_over(&mut first.client, slow.name()).await;
+            sleep(Duration::from_secs(3)).await;
+            slow.write().await;
+            *is_stale.lock() = true;
+            slow.slow_down("writer", JOB);
+            sleep(jobs * JOB).await;
+            slow.post("/leader", json!({"id": first.name()}), Duration::from_secs(30)).await;
+            first.write().await;
+            // Let the slow node reach the object store before its successor does.
+            first.slow_down("writer", 3 * JOB);
+            sleep(20 * JOB).await;
+            first.speed_up();
+            slow.speed_up();
+            first.write().await;
+            assert_eq!(timeline(&first.wait_for_archive().await), timeline(&before), "after {jobs} jobs");
+        }
+    });
+}
+
+/// Returns the timeline of a recovery point.
+fn timeline(point: &str) -> &str {
+    point.split('/').next().unwrap()
 }
