@@ -1,6 +1,7 @@
 //! Keeps the record up to date while this node leads, and knows what it means for this cluster.
 //!
-//! The leader gathers the evidence when its term begins, and whenever somebody else has changed the record. In between,
+//! The leader gathers the evidence when its term begins, whenever somebody else has changed the record, and after
+//! [`Recorder::look_again`]. Uploads wait meanwhile, because the evidence decides whether they may go on. In between,
 //! one request for the record's version is enough.
 
 use std::sync::Arc;
@@ -174,7 +175,9 @@ impl Recorder {
         let term = Some(self.store.leadership().term());
         if self.is_stale.swap(false, Ordering::Relaxed) || version != cache.version || term != cache.term {
             cache.term = None;
+            self.world.chaos.note(Event::EvidenceAskedFor);
             let evidence = Box::pin(Evidence::gather(&*bucket, &self.settings.for_recovery())).await?;
+            self.world.chaos.note(Event::EvidenceGathered);
             if cache.version.is_some() && version != cache.version {
                 self.world.chaos.note(Event::RecordOfAnotherRead);
             }
