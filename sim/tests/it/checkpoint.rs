@@ -5,6 +5,7 @@
 //! simpler checkpoints that fail these tests.
 
 mod blocked;
+mod failed_sync;
 mod interrupted;
 pub mod workload;
 

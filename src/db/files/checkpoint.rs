@@ -32,6 +32,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use parking_lot::Mutex;
 use rusqlite::ffi;
 
 use super::database::{Database, Fault};
@@ -257,7 +258,8 @@ impl Database {
     /// Returns a handle to the WAL's current frames, with which another lane can verify and sync them while the writer
     /// goes on. The checkpoint that follows then has little left to verify and sync, which shortens the writer's pause.
     pub fn unsynced_wal(&self) -> Result<UnsyncedWal, Fault> {
-        Ok(UnsyncedWal { file: self.open_wal()?, frames: self.frames()?.log, checksums: self.checksums.clone() })
+        let (checksums, syncs) = (self.checksums.clone(), self.wal_syncs.clone());
+        Ok(UnsyncedWal { file: self.open_wal()?, frames: self.frames()?.log, checksums, syncs })
     }
 
     fn open_wal(&self) -> Result<Box<dyn File>, Fault> {
@@ -298,7 +300,7 @@ impl Database {
         {
             return Err(Fault::of("the WAL is damaged"));
         }
-        wal.sync().map_err(fault)?;
+        self.wal_syncs.sync(&*wal).map_err(fault)?;
         if !self.has_durable_wal_name {
             self.disk().sync_dir(&self.paths.directory()).map_err(fault)?;
             self.has_durable_wal_name = true;
@@ -383,11 +385,30 @@ impl Database {
     }
 }
 
+/// Syncs the WAL for all lanes, and keeps the first failure. Clones share it.
+///
+/// The operating system reports a failed fsync once, and a later one succeeds although the data isn't on the disk
+/// (`docs/design/hazards.md#h26`). A checkpoint on the writer's lane must therefore know of a failure on another lane.
+#[derive(Clone, Default)]
+pub(crate) struct WalSyncs(Arc<Mutex<Option<Arc<io::Error>>>>);
+
+impl WalSyncs {
+    fn sync(&self, wal: &dyn File) -> io::Result<()> {
+        // The lock is held during the fsync, so that no other one can succeed before a failure is recorded.
+        let mut failure = self.0.lock();
+        if failure.is_none() {
+            *failure = wal.sync().err().map(Arc::new);
+        }
+        failure.clone().map_or(Ok(()), |error| Err(io::Error::new(error.kind(), error)))
+    }
+}
+
 /// See [`Database::unsynced_wal`].
 pub struct UnsyncedWal {
     file: Box<dyn File>,
     frames: u64,
     checksums: Option<Arc<Checksums>>,
+    syncs: WalSyncs,
 }
 
 impl UnsyncedWal {
@@ -397,7 +418,7 @@ impl UnsyncedWal {
             // Damage isn't an error here. The checkpoint verifies the WAL again on the writer's lane, and fails there.
             checksums.verify_wal(&*self.file, self.frames)?;
         }
-        self.file.sync()
+        self.syncs.sync(&*self.file)
     }
 }
 

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
+use super::checkpoint::WalSyncs;
 use super::frames::checkpoint;
 use super::image::Image;
 use super::main_file::{self, MainFile};
@@ -56,6 +57,7 @@ pub struct Database {
     /// Whether the last background checkpoint failed to copy or sync. A running background checkpoint holds a second
     /// reference to this flag, so the reference count shows whether one is running.
     pub(crate) copy_failed: Arc<AtomicBool>,
+    pub(crate) wal_syncs: WalSyncs,
     /// Whether this process has synced the directory `db/` since SQLite opened the WAL. Opening may have created the
     /// WAL, and a new file's name is only durable after its directory is synced. Once is enough, because the WAL is
     /// never removed.

@@ -22,7 +22,7 @@ use crate::upkeep::checkpoint::Checkpointer;
 use crate::upkeep::free_space::FreeSpace;
 use crate::{Error, Options, draw_id};
 use rqlite_base::world::disk::ensure_space;
-use rqlite_base::world::{Disk, Open, UnixTime, World, spawn};
+use rqlite_base::world::{Disk, Open, UnixTime, World};
 use rqlite_db::checksums::incoming;
 use rqlite_db::database::{Fault, Paths, Replacement};
 use rqlite_db::past::RecentPast;
@@ -257,10 +257,7 @@ impl StandbyDatabase {
 
     /// Tries to make the applied state durable, so that a restart needs nothing from the object store.
     pub async fn checkpoint(&self) -> Result<Checkpoint, Error> {
-        // In a task of its own, a failed fsync stops the node even if this call is cancelled.
-        let (checkpointer, fatal) = (self.checkpointer.clone(), self.fatal.clone());
-        let attempt = spawn(async move { checkpointer.attempt().await.map_err(|fault| fatal.stop(fault)) });
-        attempt.await.map_err(|_| Error::NotReady)?
+        self.checkpointer.attempt().await.map_err(|fault| self.fatal.stop(fault))
     }
 
     /// Makes this node the leader of a new cluster, which begins with the database at `position`. That came from the

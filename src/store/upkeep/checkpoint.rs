@@ -181,26 +181,16 @@ impl Checkpointer {
             pause = pause.max(took);
             match step? {
                 Step::Done(outcome) => break outcome,
-                Step::Sync(wal) => {
-                    let copier = Lane::start(&*self.world.lanes, "checkpoint", ()).vital();
-                    let synced = copier.call(move |()| wal.sync()).await;
-                    synced.map_err(|error| Fault(format!("checkpoint: {error}")))?;
-                }
+                Step::Sync(wal) => self.in_background(move || wal.sync().map_err(Fault::io("checkpoint"))).await?,
                 Step::Keep(keeper) => {
-                    Lane::start(&*self.world.lanes, "checkpoint", ())
-                        .vital()
-                        .call(move |()| keeper.keep_changed())
-                        .await;
+                    self.in_background(move || {
+                        keeper.keep_changed();
+                        Ok(())
+                    })
+                    .await?;
                 }
                 Step::Copy(background) => {
-                    let copier = Lane::start(&*self.world.lanes, "checkpoint", ()).vital();
-                    let copying = copier.call(move |()| {
-                        let copied = background.copy();
-                        (background, copied)
-                    });
-                    let (background, copied) = copying.await;
-                    copied?;
-                    progress.copied = Some(background);
+                    progress.copied = Some(self.in_background(move || background.copy().map(|()| background)).await?);
                 }
             }
         };
@@ -209,6 +199,16 @@ impl Checkpointer {
             self.shorten_wal().await?;
         }
         Ok(outcome)
+    }
+
+    /// Runs a step of a checkpoint on a lane of its own. That lane itself stops the node after a fault, because nobody
+    /// may wait for the result any more: a backup is cancelled when its client hangs up.
+    async fn in_background<R: Send + 'static>(
+        &self,
+        step: impl FnOnce() -> Result<R, Fault> + Send + 'static,
+    ) -> Result<R, Fault> {
+        let lane = Lane::start(&*self.world.lanes, "checkpoint", self.fatal.clone()).vital();
+        lane.call(move |fatal| step().inspect_err(|fault| drop(fatal.stop(fault.clone())))).await
     }
 
     /// Truncates the WAL in small steps after a checkpoint, to free its disk space.

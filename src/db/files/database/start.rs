@@ -105,6 +105,7 @@ impl Database {
             pins: Default::default(),
             snapshots: Default::default(),
             copy_failed: Arc::default(),
+            wal_syncs: Default::default(),
             has_durable_wal_name: false,
             past: None,
             changed: Default::default(),
