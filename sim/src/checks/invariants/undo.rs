@@ -48,7 +48,7 @@ pub fn check(target: &Target, [before, after, now, result]: [&Lines; 4], answer:
             let judged = |lines: &Lines| lines.iter().filter(|(line, _)| is_judged(line)).collect();
             let states: [Lines; 5] = [before, after, now, now, result].map(judged);
             generator::undo::fault(states.each_ref(), is_complete).map_or(Ok(()), Err)?;
-            let generated = |lines: &Lines| select(lines, |table| !OWN.iter().any(|own| table.starts_with(own)));
+            let generated = |lines: &Lines| select(lines, |table| !OWN.contains(&table));
             let is_untouched =
                 generated(after) == generated(now) && answer.is_some() && !is_key_taken([before, after, now]);
             if is_untouched { same(generated(before), generated(result), "nothing was in its way") } else { Ok(()) }
@@ -132,6 +132,18 @@ mod tests {
         let partial = json!({"complete": false});
         let check = |now| check(&Target::Write(1), [&before, &after, &now, &now], Some(&partial));
         assert!(check(rows(&["ops|7|2", "t|a"])).is_ok() && check(rows(&["ops|8|2", "t|a"])).is_err());
+    }
+
+    #[test]
+    fn a_generated_table_is_judged_although_its_name_begins_like_that_of_a_fixed_one() {
+        let document = |value: &str| {
+            Lines::from_iter([(format!("row|accounts|{value}@1"), 1), ("found|search|apple|1@0".to_string(), 1)])
+        };
+        let partial = json!({"complete": false});
+        let check = |now| check(&Target::Write(1), [&Lines::default(), &document("a"), now, now], Some(&partial));
+        let (changed, same) = (document("b"), document("a"));
+        assert_eq!(check(&changed), Ok(()));
+        assert!(check(&same).is_err());
     }
 
     #[test]
