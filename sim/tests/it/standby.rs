@@ -305,3 +305,23 @@ fn a_clock_that_is_ahead_does_not_stretch_the_delay() {
         standby.wait_for_rows(&production.rows).await;
     });
 }
+
+/// Only the standby's own clock can tell that the new base backup is due. Meanwhile, each round fails at the old one.
+#[test]
+fn a_clock_that_is_ahead_does_not_delay_a_repair_after_a_base_backup_was_lost() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let flags = &["-follow=/backup.json", "-follow-delay=5s"];
+        let (mut production, mut standby) = begin_with_one_base(&scene, flags).await;
+        standby.stop().await;
+        standby.damage_a_page();
+        // Less than `keep`, so that retention leaves the old base backup.
+        production.shift_clock(30 * 60_000);
+        production.write().await;
+        for (bucket, key) in scene.objects.names().iter().filter(|(_, key)| key.contains("/pages/")) {
+            scene.objects.remove(bucket, key);
+        }
+        production.wait_for("a new base backup", async |_| (scene.bases().len() > 1).then_some(())).await;
+        standby.start().await;
+        standby.wait_for_rows(&production.rows).await;
+    });
+}

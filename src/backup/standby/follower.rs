@@ -137,9 +137,10 @@ impl<'a> Follower<'a> {
         }
         let mut known = known.lock();
         known.download = None;
+        // A round that fails has seen the archive too. The way out may be a base backup that only this makes due.
+        known.sightings.note(self.ends(), self.standby.delay);
         stepped?;
         known.failure = None;
-        known.sightings.note(self.ends(), self.standby.delay);
         known.confirmation().into_iter().for_each(|heartbeat| store.standby().note_current_at(heartbeat.time));
         Ok(())
     }
