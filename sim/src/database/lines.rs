@@ -80,11 +80,13 @@ pub fn of(connection: &Connection) -> Result<Lines> {
 }
 
 /// Like [`of`], but adds a line for each row that violates a foreign key, for each problem that the integrity check
-/// finds, and for each full-text index that matches its content.
+/// finds, for each full-text index that matches its content, and for each table with a primary key.
 pub fn with_checks(connection: &Connection) -> Result<Lines> {
     let mut reader = Reader { connection, lines: of(connection)?.iter().collect() };
     reader.add("damage|", "SELECT *, 0 FROM pragma_integrity_check WHERE integrity_check NOT GLOB 'ok' AND integrity_check NOT GLOB '*FTS*'");
     for Table { name, sql, .. } in tables(connection)? {
+        let key = format!("SELECT 0 FROM pragma_table_info({}) WHERE pk = 1", literal(&name));
+        reader.add(&format!("keyed|{name}|"), &key);
         if sql.contains("REFERENCES") {
             let orphans = format!("SELECT rowid, fkid, 0 FROM pragma_foreign_key_check({})", literal(&name));
             reader.add(&format!("orphans|{name}"), &orphans);

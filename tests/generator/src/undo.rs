@@ -122,6 +122,7 @@ fn without_merges(states: [&Lines; 4], is_complete: bool) -> Result<[Lines; 4], 
     let mut new = only_in(after, before);
     let mut results = rows(result);
     let present = visible[2].clone();
+    let keyed = now.only(&["keyed"]);
     for later in only_in(now, after) {
         // A table without a key may have several equal rows, of which a later write has changed only one.
         let is_gone = |new: &Row| present.count(&new.line()) < visible[1].count(&new.line());
@@ -132,9 +133,13 @@ fn without_merges(states: [&Lines; 4], is_complete: bool) -> Result<[Lines; 4], 
         // If a later write has already brought the old row back, another row with its first value isn't that row.
         let is_open =
             |old: &Row| old.line() == later.line() || visible[2].count(&old.line()) < visible[0].count(&old.line());
+        // A primary key identifies a row. An old row that has come back beside the later one is therefore another row,
+        // even if the later one has reused its hidden rowid.
+        let is_keyed = keyed.tables().contains(&&*later.cells[1]);
+        let is_other = |old: &Row| is_keyed && is_new(old) && visible[3].count(&later.line()) > 0;
         let candidates = new.iter().enumerate().filter(|(_, new)| new.may_be(&later) && is_gone(new));
         let merges = candidates.flat_map(|(position, new)| {
-            let triples = old.iter().filter(|old| old.may_be(new) && is_open(old)).flat_map(|old| {
+            let triples = old.iter().filter(|old| old.may_be(new) && is_open(old) && !is_other(old)).flat_map(|old| {
                 results.iter().enumerate().filter(|(_, got)| is_result(got)).map(move |got| (old, got))
             });
             let found = triples

@@ -146,6 +146,22 @@ mod tests {
         assert!(check(&same).is_err());
     }
 
+    /// The write has replaced a row, and so has a later one. All three rows have had the same hidden rowid.
+    #[test]
+    fn rows_with_different_primary_keys_are_no_conflict() {
+        let complete = json!({"complete": true});
+        let check = |keyed: i64| {
+            let state = |rows: &[&str]| -> Lines {
+                let rows = rows.iter().map(|row| (format!("row|t|{row}"), 1));
+                rows.chain([("keyed|t|@0".into(), keyed)]).collect()
+            };
+            let states = [&state(&["a@1"]), &state(&["b@1"]), &state(&["c@1"]), &state(&["c@1", "a@2"])];
+            check(&Target::Write(1), states, Some(&complete))
+        };
+        assert_eq!(check(1), Ok(()));
+        assert!(check(0).is_err_and(|why| why.contains("a value was changed again")));
+    }
+
     #[test]
     fn a_later_document_may_have_the_rowid_and_a_word_of_one_that_is_gone() {
         let found = |words: &[&str]| words.iter().map(|word| (format!("found|t|{word}|2@0"), 1)).collect::<Lines>();
