@@ -12,3 +12,4 @@ pub mod pin;
 pub mod state;
 pub mod temporary;
 pub(crate) mod wal;
+mod wal_syncs;

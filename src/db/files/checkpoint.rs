@@ -32,7 +32,6 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::Mutex;
 use rusqlite::ffi;
 
 use super::database::{Database, Fault};
@@ -42,6 +41,7 @@ use super::page_set::PageSet;
 use super::pin::Pins;
 use super::state::{self, Checkpointing, DbState};
 use super::wal;
+use super::wal_syncs::WalSyncs;
 use crate::binding::connection::Connection;
 use crate::integrity::checksums::{self, Checksums};
 use crate::past::{Overwrite, RecentPast};
@@ -382,24 +382,6 @@ impl Database {
             "another program changed {}: its {field} is not what the last checkpoint left",
             path.display()
         )))
-    }
-}
-
-/// Syncs the WAL for all lanes, and keeps the first failure. Clones share it.
-///
-/// The operating system reports a failed fsync once, and a later one succeeds although the data isn't on the disk
-/// (`docs/design/hazards.md#h26`). A checkpoint on the writer's lane must therefore know of a failure on another lane.
-#[derive(Clone, Default)]
-pub(crate) struct WalSyncs(Arc<Mutex<Option<Arc<io::Error>>>>);
-
-impl WalSyncs {
-    fn sync(&self, wal: &dyn File) -> io::Result<()> {
-        // The lock is held during the fsync, so that no other one can succeed before a failure is recorded.
-        let mut failure = self.0.lock();
-        if failure.is_none() {
-            *failure = wal.sync().err().map(Arc::new);
-        }
-        failure.clone().map_or(Ok(()), |error| Err(io::Error::new(error.kind(), error)))
     }
 }
 

@@ -11,7 +11,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
-use super::checkpoint::WalSyncs;
 use super::frames::checkpoint;
 use super::image::Image;
 use super::main_file::{self, MainFile};
@@ -20,6 +19,7 @@ pub use super::paths::Paths;
 use super::pin::{FilePin, Pins};
 use super::state::{DbState, proto};
 use super::temporary::COPY_FREE_MIN;
+use super::wal_syncs::WalSyncs;
 use crate::SqlError;
 use crate::binding::connection::Connection;
 pub use crate::binding::fault::Fault;
