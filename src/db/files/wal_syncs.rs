@@ -1,7 +1,8 @@
-//! Syncs the WAL for all lanes, and keeps the first failure.
+//! Syncs the WAL before a checkpoint copies it, and keeps the first failure.
 //!
 //! The operating system reports a failed fsync once, and a later one succeeds although the data isn't on the disk
 //! (`docs/design/hazards.md#h26`). A checkpoint on the writer's lane must therefore know of a failure on another lane.
+//! The fsyncs of a background copy aren't recorded here: their failure blocks all later checkpoints anyway.
 
 use std::io;
 use std::sync::Arc;

@@ -201,8 +201,8 @@ impl Checkpointer {
         Ok(outcome)
     }
 
-    /// Runs a step of a checkpoint on a lane of its own. That lane itself stops the node after a fault, because nobody
-    /// may wait for the result any more: a backup is cancelled when its client hangs up.
+    /// Runs a step of a checkpoint on a lane of its own. That lane itself stops the node after a fault, because the
+    /// caller may be gone by then: a backup is cancelled when its client hangs up.
     async fn in_background<R: Send + 'static>(
         &self,
         step: impl FnOnce() -> Result<R, Fault> + Send + 'static,
