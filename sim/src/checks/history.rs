@@ -5,7 +5,6 @@
 //! the table `ops`. A call that failed or timed out has an *unknown* outcome: it may have been applied.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -68,8 +67,6 @@ pub struct History {
     /// The last time that a leader finished reading what others have put into the object store: the end of the log
     /// archive, or a changed record. It can't append to the archive before that.
     pub store_read: Duration,
-    /// The periods in which a leader gathered the evidence from the object store. Its uploads wait for that.
-    pub gatherings: Vec<RangeInclusive<Duration>>,
     violation: Option<String>,
     /// For the index of each boot (`/boot`), the name of the node that was booted.
     pub booted: BTreeMap<Index, String>,

@@ -80,9 +80,6 @@ impl Observer for RestoreObserver {
 /// Checks that the change at the index `changed` is archived within `delay_max`. That time counts from when the change
 /// was applied, the nodes were `ready`, and their leader had read what others have stored. The change may be the last
 /// of the three, because a leader also writes by itself, for example with `-auto-optimize-int`.
-///
-/// The time stands still while the leader gathers the evidence, as it does before a timestamped backup. No constant can
-/// allow for that, because the number of requests grows with the open sources in the store.
 pub async fn check_in_time(
     world: &World,
     changed: Index,
@@ -93,18 +90,12 @@ pub async fn check_in_time(
     let Some((_, archived)) = wait_until_archived(world, changed, shared).await else { return };
     let mut history = shared.history();
     let applied = history.applied_at.get(&changed).map_or(Duration::ZERO, |(elapsed, _)| *elapsed);
-    let start = applied.max(ready).max(history.store_read);
-    let due = start + delay_max() + time_within(&(start..=archived), &history.gatherings);
+    let due = applied.max(ready).max(history.store_read) + delay_max();
     if archived > due {
         history.record_violation(format!(
             "archive: the change at {changed} was archived after {archived:?}, and not by {due:?}"
         ));
     }
-}
-
-/// Returns how much of the `periods` lies within `span`.
-fn time_within(span: &RangeInclusive<Duration>, periods: &[RangeInclusive<Duration>]) -> Duration {
-    periods.iter().map(|period| span.end().min(period.end()).saturating_sub(*span.start().max(period.start()))).sum()
 }
 
 /// Returns the ranges once they have the change at `changed`, and when it was archived. `None` after a violation.
@@ -385,15 +376,6 @@ async fn check_point(
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_the_parts_of_periods_within_a_span_count() {
-        let seconds = |(start, end): (u64, u64)| Duration::from_secs(start)..=Duration::from_secs(end);
-        let periods = [(1, 5), (8, 12), (14, 15), (16, 30), (40, 50)].map(seconds);
-        assert_eq!(time_within(&seconds((10, 20)), &periods), Duration::from_secs(2 + 1 + 4));
-        // A change can be archived before the time begins to count.
-        assert_eq!(time_within(&seconds((25, 20)), &periods), Duration::ZERO);
-    }
 
     #[test]
     fn only_snapshots_of_two_nodes_within_a_gap_explain_it() {

@@ -76,8 +76,6 @@ struct ProcessState {
     is_to_be_wiped_if_removed: bool,
     /// Number of snapshots that the node began to receive since it last installed one.
     snapshots_begun: u64,
-    /// When the node last began to gather the evidence from the object store.
-    gathering_since: Duration,
     /// The highest index that the node has ever applied.
     applied: u64,
     /// Whether the node stopped because the disk was full, and has applied nothing new since.

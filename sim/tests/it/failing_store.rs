@@ -11,13 +11,36 @@ use rqlite::backup::archive::archiver::SEGMENT_BYTES;
 use serde_json::json;
 use sim::cluster::object_store::BUCKET;
 use sim::world::clock;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::script::{self, BACKUP, NAME, Node, Scene, page};
 
 #[test]
 fn the_log_is_kept_for_the_rest_of_a_backlog() {
     script::with_store("0..1", fail_within_a_backlog);
+}
+
+/// Before a timestamped backup, the leader reads what others have stored. That begins with the manifest and the record.
+#[test]
+fn the_archive_goes_on_while_the_leader_looks_for_the_backups_of_others() {
+    script::with_store("0..1", async |scene: Scene| {
+        scene.decide(|_, _| Some(Outcome::Done));
+        let mut node = scene.start_first(&json!({"timestamp": true, "history": {"every": "1s"}})).await;
+        node.write().await;
+        node.wait_for_archive().await;
+        node.wait_for_backup().await;
+        let hangs = Arc::new(Mutex::new(false));
+        let shared = hangs.clone();
+        scene.decide(move |what, key| {
+            let is_reading = what == "GetObject" && key.ends_with("/lineage.json");
+            *shared.lock() |= is_reading;
+            Some(if is_reading { Outcome::Never } else { Outcome::Done })
+        });
+        node.write().await;
+        node.wait_for("a reading of the record", async |_| hangs.lock().then_some(())).await;
+        node.write().await;
+        timeout(Duration::from_secs(5), node.wait_for_archive()).await.expect("the upload doesn't wait");
+    });
 }
 
 /// A new leader reads the last segment to find the end of the timeline. It must not wait for one that stays unreadable.

@@ -149,7 +149,7 @@ impl<'a> Upload<'a> {
         let backups = self.backups;
         // A timestamped backup replaces nothing, so only a listing shows what others have added.
         if backups.job.settings.timestamp {
-            backups.recorder.look_again();
+            backups.recorder.look_at_others().await?;
         }
         let choice = match backups.job.prefix.choice() {
             Some(Choice::Hold) => Choice::Hold,

@@ -105,6 +105,30 @@ impl Recorder {
         self.is_stale.store(true, Ordering::Relaxed);
     }
 
+    /// Calls [`Self::look_again`] if others have changed anything without the record. Finding that out takes as many
+    /// requests as the evidence does, but uploads go on meanwhile. What is read here is therefore outdated for this
+    /// process's own sources, and never becomes the record.
+    pub(crate) async fn look_at_others(&self) -> Result<(), RoundError> {
+        let Cache { term, is_due, .. } = *self.cache.lock().await;
+        if term != Some(self.store.leadership().term()) {
+            // The next update gathers the evidence anyway.
+            return Ok(());
+        }
+        if is_due || self.have_others_changed().await? {
+            self.look_again();
+        }
+        Ok(())
+    }
+
+    async fn have_others_changed(&self) -> Result<bool, RoundError> {
+        let bucket = self.settings.location.open(&self.http)?;
+        let evidence = Box::pin(Evidence::gather(&*bucket, &self.settings.for_recovery())).await?;
+        let descent = self.store.archive().descent().await.ok_or(RoundError::Early)?;
+        let known = &self.cache.lock().await.record;
+        let (seen, is_due) = evidence.take_up(&descent, known, &self.settings, self.is_restore_source);
+        Ok(is_due || known.differs_for_others(&seen, &self.store.members().identity().hello().run))
+    }
+
     /// Looks for a new backup of rqlite, or of somebody else who doesn't write the record. That takes one request.
     pub(crate) async fn look_for_strangers(&self) -> Result<(), Error> {
         let Some(view) = self.view().filter(|view| view.is_stored) else { return Ok(()) };
@@ -175,9 +199,7 @@ impl Recorder {
         let term = Some(self.store.leadership().term());
         if self.is_stale.swap(false, Ordering::Relaxed) || version != cache.version || term != cache.term {
             cache.term = None;
-            self.world.chaos.note(Event::EvidenceAskedFor);
             let evidence = Box::pin(Evidence::gather(&*bucket, &self.settings.for_recovery())).await?;
-            self.world.chaos.note(Event::EvidenceGathered);
             if cache.version.is_some() && version != cache.version {
                 self.world.chaos.note(Event::RecordOfAnotherRead);
             }

@@ -8,6 +8,16 @@ use crate::config;
 use crate::recovery::full_backup;
 use rqlite_store::archive::Descent;
 
+impl Record {
+    /// Whether `seen` differs from this record in anything but the progress of the sources that `process` writes.
+    pub(super) fn differs_for_others(&self, seen: &Self, process: &str) -> bool {
+        let is_of_other = |source: &&Source| {
+            self.position(&source.cluster, &source.place).is_none_or(|at| self.sources[at].writer != process)
+        };
+        seen.number > self.number || seen.sources.iter().filter(is_of_other).ne(self.sources.iter().filter(is_of_other))
+    }
+}
+
 impl Evidence {
     /// Returns the record with which a leader of this `descent` goes on, and whether it has to be stored. `previous` is
     /// the record that it has had so far. `is_restore_source` says that it was to start from this location.
@@ -80,5 +90,35 @@ impl Evidence {
                 Some(_) => !leader.writes.contains(&backup.writes()),
                 None => unnamed.is_some_and(|run| backup.entry().index > run.end),
             })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rqlite_store::ids::ClusterId;
+    use rqlite_store::points::EntryId;
+
+    #[test]
+    fn only_the_progress_of_own_sources_is_no_difference() {
+        let record = |number, sources: &[(&str, &str, u64)]| {
+            let source = |&(cluster, writer, index): &(&str, &str, u64)| Source {
+                writer: writer.into(),
+                reached: Some(EntryId { term: 1, index }),
+                ..Source::new(ClusterId::parse(cluster).unwrap(), Place::Backups)
+            };
+            Record { number, sources: sources.iter().map(source).collect(), ..Record::default() }
+        };
+        let known = record(5, &[("a", "lost", 3), ("b", "own", 8)]);
+        for (seen, differs) in [
+            // These were read before this process took its source over, and before it began one.
+            (record(4, &[("a", "lost", 3), ("b", "deposed", 7)]), false),
+            (record(4, &[("a", "lost", 3)]), false),
+            (record(5, &[("a", "lost", 4), ("b", "own", 8)]), true),
+            (record(5, &[("a", "lost", 3), ("b", "own", 8), ("c", "", 1)]), true),
+            (record(6, &[("a", "lost", 3), ("b", "own", 8)]), true),
+        ] {
+            assert_eq!(known.differs_for_others(&seen, "own"), differs, "{seen:?}");
+        }
     }
 }

@@ -156,8 +156,6 @@ events! {
     ArchiveObjectsCold => "history: objects cold",
     TimelineBegun => "history: line begun",
     TimelineEndFound => "history: end of the timeline found",
-    EvidenceAskedFor => "uploads: evidence asked for",
-    EvidenceGathered => "uploads: evidence gathered",
     RecordOfAnotherRead => "uploads: another leader's change of the record read",
     LeaseGivenUp => "leases: given up",
     MemberTakenForDead => "members: taken for dead",

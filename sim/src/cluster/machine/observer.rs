@@ -150,8 +150,6 @@ impl Observer for Machine {
                     history.reached.note(Event::SnapshotInstalledAfterInterruption);
                 }
             }
-            Event::EvidenceAskedFor => state.gathering_since = clock::elapsed(),
-            Event::EvidenceGathered => history.gatherings.push(state.gathering_since..=clock::elapsed()),
             Event::TimelineEndFound | Event::RecordOfAnotherRead => history.store_read = clock::elapsed(),
             Event::LogPurgedPastArchive if self.disk.is_limited() => {
                 history.reached.note(Event::ArchiveGivenUpOnFullDisk);

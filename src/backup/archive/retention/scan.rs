@@ -130,7 +130,7 @@ impl Archiver {
     ) -> Result<Option<Timeline>, RoundError> {
         // A cluster that has died during an upload may have left writes that the record doesn't show.
         if self.keeper.known().is_none_or(|known| known.manifest.timelines.len() > 1) {
-            self.recorder.look_again();
+            self.recorder.look_at_others().await?;
         }
         let Known { manifest, own: Some(own), is_stored } = self.keeper.read().await? else { return Ok(None) };
         let archive = &timelines::root(&self.location);
