@@ -742,7 +742,9 @@ impl Machine {
         self.follow_applied()?;
         self.current.set_generation(self.database.generation());
         self.is_vacuum_unfinished = false;
-        self.observe(None);
+        // A database from elsewhere has commands that this node has never applied. An entry is observed with its batch.
+        let last = self.applied.last_applied.filter(|_| replacement != Replacement::Entry);
+        self.observe(last.map(|last| (last, UnixTime::from_millis(self.applied.time_ms))));
         if replacement == Replacement::Repair {
             self.database.quarantine_replaced()?;
             self.observed.lock().repairs += 1;

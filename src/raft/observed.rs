@@ -13,7 +13,7 @@ use rqlite_db::command::DutyRecord;
 /// such as times.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
-    /// The last entry that held a command; after a start, the last entry of the checkpoint.
+    /// The last entry that held a command; after a start or a snapshot, the last entry of that checkpoint.
     pub last_command: Option<LogId>,
     /// When `last_command` was applied here.
     pub applied_at: Option<UnixTime>,

@@ -7,7 +7,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 use crate::script::{
-    self, BACKUP, CALL_TIMEOUT, CREATE, INSERT, NAME, NODES, NON_VOTER, Pair, Scene, begin_with_table, execute,
+    self, BACKUP, CALL_TIMEOUT, CREATE, INSERT, NAME, NODES, NON_VOTER, Pair, Scene, begin_with_table, execute, get,
     hand_over, insert_large_row, leader_position, retry_get, retry_post, rows_at_once,
 };
 
@@ -118,6 +118,30 @@ fn time_travel_on_a_follower_of_a_new_leader_has_all_acknowledged_writes() {
         sleep(Duration::from_millis(1_010)).await;
         let rows = third.wait_for("time travel", async |client| rows_at_once(client, "at=1s").await).await;
         assert_eq!(rows, 1);
+    });
+}
+
+/// The cluster is idle, so the node applies no entry after the snapshot. Time travel and the list of writes search the
+/// log backwards from the entry that `fsm_index` shows.
+#[test]
+fn a_node_knows_of_the_writes_in_a_snapshot() {
+    script::cluster(1, &NODES, &[], async |mut nodes, mut disks| {
+        let [first, second, third] = begin_with_table(&mut nodes, &mut disks).await;
+        let [mut old, mut new, mut behind] = nodes;
+        turmoil::partition(third, first);
+        turmoil::partition(third, second);
+        execute(&mut old, INSERT).await;
+        // A leader keeps no log entries for a node that has never answered it.
+        hand_over(&mut new, second).await;
+        sleep(Duration::from_secs(10)).await;
+        retry_post(&mut new, "/snapshot?trailing_logs=1", "").await;
+        sleep(Duration::from_secs(2)).await;
+        turmoil::repair(third, second);
+        retry_get(&mut behind, "/readyz?sync").await;
+
+        let status = get(&mut behind, "/status?key=store").await;
+        assert_ne!(status["raft"]["last_snapshot_index"], 0);
+        assert_eq!(status["fsm_index"], status["raft"]["applied_index"]);
     });
 }
 

@@ -165,9 +165,7 @@ async fn find_writes(call: &Call, text: &str, may_be_all: bool) -> Result<FoundW
     if first > last {
         return refuse("write: a range begins with its earliest write");
     }
-    // A node that has started from a snapshot doesn't know which of its entries was the last write.
-    let next = if end.next == 0 { call.store()?.consistency().acknowledged_index() + 1 } else { end.next };
-    let is_missing = |index: &u64| *index == 0 || writes.timeline.is_none() && *index >= next;
+    let is_missing = |index: &u64| *index == 0 || writes.timeline.is_none() && *index >= end.next;
     if let Some(index) = [first.index, last.index].into_iter().find(is_missing) {
         return refuse(&format!("write: there is no entry {index} in the log"));
     }
