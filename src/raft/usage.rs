@@ -58,7 +58,9 @@ impl Usage {
             }
         };
         log::offline::all_from(disk, &raft, next, is_harmless).ok()?.then_some(())?;
-        Some(if is_alone {
+        // A node that has replaced the founder gets the founder's first entries too, but from another leader.
+        let vote = log::offline::vote(disk, &raft).ok()?;
+        Some(if is_alone && vote.is_none_or(|vote| vote.leader_id.voted_for.as_str() == id) {
             Self::Alone
         } else if next > 0 || log::was_used(disk, &raft).ok()? {
             Self::Member

@@ -5,17 +5,19 @@ use std::time::Duration;
 use hyper::Method;
 use tokio::time::sleep;
 
-use crate::script::{self, NODES, expect_success};
+use crate::script::{self, NODES, expect_success, retry_get};
 
 #[test]
 fn a_replaced_first_node_does_not_lead_while_it_catches_up() {
     script::machines(NODES, async |[mut first, mut second, mut third]| {
         first.start().await;
-        first.insert(1).await;
-        // More entries than the leader sends at once, so the first membership arrives well before the second.
+        retry_get(&mut first.client, "/readyz").await;
+        // More entries than the leader sends at once, so the first membership arrives well before the second. They
+        // write nothing, so that part of the log also looks like that of a node that may begin anew.
         for _ in 0..1000 {
-            expect_success(&mut first.client, "/db/execute", r#"["DELETE FROM t WHERE 0"]"#).await;
+            expect_success(&mut first.client, "/db/execute", r#"["SELECT 1"]"#).await;
         }
+        first.insert(1).await;
         for node in [&mut second, &mut third] {
             node.join(&first).await;
             node.wait_for_values(&[1]).await;

@@ -4,9 +4,16 @@ use std::path::Path;
 
 use super::error::Error;
 use super::memory::DiskRange;
+use super::vote_file::VoteFile;
 use super::{reader, start};
-use crate::types::Entry;
+use crate::types::{Entry, Vote};
 use rqlite_base::world::Disk;
+
+/// Returns the last vote, which names the candidate or the leader that the node has accepted. `directory` is
+/// `DATA/raft`.
+pub fn vote(disk: &dyn Disk, directory: &Path) -> Result<Option<Vote>, Error> {
+    Ok(VoteFile::read(disk, &start::Paths::new(directory).vote)?.and_then(|file| file.vote))
+}
 
 /// Whether all entries from the index `next` on pass the `test`, and none is missing. `directory` is `DATA/raft`.
 pub fn all_from(
