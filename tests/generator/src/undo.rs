@@ -123,7 +123,17 @@ fn without_merges(states: [&Lines; 4], is_complete: bool) -> Result<[Lines; 4], 
     let mut results = rows(result);
     let present = visible[2].clone();
     let keyed = now.only(&["keyed"]);
-    for later in only_in(now, after) {
+    // Rows that have kept their rowid are paired first. Otherwise another row with the same first value could be paired
+    // with their old row and their result.
+    let mut changed = only_in(now, after);
+    let has_merge_by_rowid = |later: &Row| {
+        let find =
+            |rows: &[Row]| rows.iter().find(|row| row.cells[1] == later.cells[1] && row.rowid == later.rowid).cloned();
+        let states = find(&old).zip(find(&new)).zip(find(&results));
+        states.is_some_and(|((old, new), got)| merge([&old, &new, later, &got]).is_some())
+    };
+    changed.sort_by_cached_key(|later| !has_merge_by_rowid(later));
+    for later in changed {
         // A table without a key may have several equal rows, of which a later write has changed only one.
         let is_gone = |new: &Row| present.count(&new.line()) < visible[1].count(&new.line());
         // The undo has either left the row alone, or made a row that wasn't there. An equal row that it has found in

@@ -123,6 +123,15 @@ mod tests {
         assert!(check(&Target::Write(1), [&before, &after, &now, &overwritten], None).is_err());
     }
 
+    /// The undo has kept the first row. Its values would also fit the merge of the second one.
+    #[test]
+    fn a_kept_row_is_not_taken_for_a_merged_one_with_the_same_first_value() {
+        let rows = |one: &str, two: &str| [format!("row|t|{one}@1"), format!("row|t|{two}@2")].map(|row| (row, 1));
+        let states = [("1|a|p", "1|b|q"), ("1|x|p", "1|x|q"), ("2|x|p", "2|x|q"), ("2|x|p", "2|b|q")]
+            .map(|(one, two)| Lines::from_iter(rows(one, two)));
+        assert_eq!(check(&Target::Write(1), states.each_ref(), None), Ok(()));
+    }
+
     /// An undo removes no rows unless it can bring back all old rows.
     #[test]
     fn a_row_of_ops_is_in_the_way_only_with_the_same_key() {
