@@ -45,6 +45,8 @@ struct Mistake {
     /// When the mistake is due, counted from the start of the chaos phase. From then on nothing else disturbs the
     /// cluster.
     after: Duration,
+    /// Number of machines that form the cluster. They come first among all machines.
+    voters: usize,
     /// When the operator begins. This is [`CALM`] after the mistake was due.
     begins: Option<Duration>,
     director: Director,
@@ -68,6 +70,7 @@ impl Nemesis {
             director: options.scenario.map(|scenario| Director::new(scenario.steps, latency_ms, spare.clone())),
             mistake: options.cluster.mistake.map(|(after, number)| Mistake {
                 after,
+                voters: options.cluster.voters as usize,
                 begins: None,
                 director: Director::new(MISTAKES[number], latency_ms, spare),
             }),
@@ -132,6 +135,12 @@ impl Nemesis {
     fn make_mistake(&mut self, sim: &mut turmoil::Sim<'_>, now: Duration, since: Duration) -> Option<String> {
         let mistake = self.mistake.as_mut().filter(|mistake| since > mistake.after)?;
         let Some(begins) = mistake.begins else {
+            // The mistakes are about a cluster that has formed. After a takeover, its voters may still lack the database.
+            let has_database =
+                |voter: &MachineNemesis| self.shared.history().members.of(voter.machine.name()).applied > 0;
+            if !self.machines.iter().take(mistake.voters).all(has_database) {
+                return None;
+            }
             self.shared.trace.line(format_args!("faults paused before an operator's mistake"));
             mistake.begins = Some(now + CALM);
             self.shared.set_quiet(true);
