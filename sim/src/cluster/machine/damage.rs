@@ -48,6 +48,14 @@ impl Machine {
         self.main_file().is_some_and(|path| self.disk.is_rotten(&path))
     }
 
+    /// Whether the node sees a wrong byte in the checksums of a main file. Its process caches those bytes, and then
+    /// refuses the correct pages to the harness too.
+    pub(super) fn has_damaged_checksums(&self) -> bool {
+        let directory = Path::new(DATA).join("db");
+        let names = self.disk.undisturbed(|| self.disk.list(&directory)).unwrap_or_default();
+        names.iter().any(|name| name.ends_with("-sums") && self.disk.is_rotten(&directory.join(name)))
+    }
+
     fn main_file(&self) -> Option<PathBuf> {
         let paths = Paths::new(Path::new(DATA));
         let stored = self.disk.undisturbed(|| state::read(&self.disk, &paths.state())).ok()??;

@@ -101,7 +101,9 @@ impl Observer for Machine {
         });
         let content = match read {
             Ok(Some(content)) => content,
-            Err(error) if !is_corrupted => panic!("the database can't be read after index {index}: {error}"),
+            Err(error) if !is_corrupted && !self.has_damaged_checksums() => {
+                panic!("the database can't be read after index {index}: {error}")
+            }
             _ => return,
         };
         self.shared.trace.line(format_args!("{} applied {index} {:016x}", self.name, content.hash));
