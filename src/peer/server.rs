@@ -132,11 +132,17 @@ async fn serve_connection(
     let Some(service) = server.services.get(&purpose) else {
         return Err(Error::Protocol("this node offers no service for this purpose"));
     };
+    let mut handshake = Handshake::new(stream);
+    let theirs = timeout(HANDSHAKE_TIMEOUT, handshake.receive()).await.map_err(timed_out)??;
+    // A probe has no node id, and makes no request. It is answered however busy this node is, because others take a
+    // silent node for gone, and would let a copy of it use its id.
+    if theirs.node_id.is_empty() {
+        let ours = server.client.identity().hello();
+        return timeout(HANDSHAKE_TIMEOUT, handshake.send(&ours)).await.map_err(timed_out)?;
+    }
     let Ok(Ok(_permit)) = timeout(SLOT_TIMEOUT, permits[&purpose].acquire()).await else {
         return Err(Error::Protocol("too many connections"));
     };
-    let mut handshake = Handshake::new(stream);
-    let theirs = timeout(HANDSHAKE_TIMEOUT, handshake.receive()).await.map_err(timed_out)??;
     drop(pending);
     let mut ours = server.client.identity().hello();
     let refusal = if let Err(reason) = identity::check(&ours, &theirs) {

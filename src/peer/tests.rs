@@ -324,6 +324,19 @@ fn silent_connections_make_room_for_others() {
 }
 
 #[test]
+fn a_node_with_too_many_callers_still_answers_a_probe() {
+    run(async {
+        let fixture = Fixture::new("a").await;
+        let mut connections = Vec::new();
+        while let Ok(connection) = fixture.client.open(Purpose::Cluster, ADDRESS, 2 * SECOND).await {
+            connections.push(connection);
+        }
+        assert_eq!(connections.len(), 32);
+        assert_eq!(fixture.client.probe(ADDRESS).await.expect("it answers").node_id, "n2");
+    });
+}
+
+#[test]
 fn a_caller_that_reads_no_answers_is_disconnected() {
     run(async {
         let fixture = Fixture::new("a").await;
