@@ -8,7 +8,7 @@ use bucket::{Objects, Outcome};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use rqlite::backup::archive::archiver::SEGMENT_BYTES;
-use serde_json::json;
+use serde_json::{Value, json};
 use sim::cluster::object_store::BUCKET;
 use sim::world::clock;
 use tokio::time::{sleep, timeout};
@@ -40,6 +40,39 @@ fn the_archive_goes_on_while_the_leader_looks_for_the_backups_of_others() {
         node.wait_for("a reading of the record", async |_| hangs.lock().then_some(())).await;
         node.write().await;
         timeout(Duration::from_secs(5), node.wait_for_archive()).await.expect("the upload doesn't wait");
+    });
+}
+
+/// In a store that ignores conditions, another leader may write an older record back.
+#[test]
+fn an_idle_leader_records_its_backup_again_that_the_record_has_lost() {
+    script::with_store("0..1", async |scene: Scene| {
+        let back_up = async |node: &mut Node, parameters: &str, status: u16| {
+            let path = format!("/auto-backup?timeout=30s{parameters}");
+            let answer = node.client.post(&path, "", Duration::from_secs(60)).await.unwrap();
+            assert_eq!(answer.status, status, "{}", answer.text());
+        };
+        scene.decide(|_, _| Some(Outcome::Done));
+        let settings = json!({"timestamp": true, "interval": "1h"});
+        let mut first = scene.start_first(&settings).await;
+        first.write().await;
+        back_up(&mut first, "", 200).await;
+        let mut second = scene.start("second", scene.settings(true, NAME, &settings), BACKUP, 0).await;
+        second.write().await;
+        // This backup goes beside those of the first cluster.
+        back_up(&mut second, "", 503).await;
+        first.lose().await;
+        second.write().await;
+        sleep(Duration::from_secs(2)).await;
+        back_up(&mut second, "&promote", 200).await;
+
+        let name = format!("{NAME}.owner/lineage.json");
+        let stored = scene.objects.get(BUCKET, &name).unwrap();
+        let mut record: Value = serde_json::from_slice(&stored.body).unwrap();
+        assert_eq!(record["lines"].as_array_mut().unwrap().pop().unwrap()["place"], "backups");
+        scene.objects.put(BUCKET, &name, record.to_string(), stored.metadata);
+        back_up(&mut second, "", 200).await;
+        assert_eq!(scene.restored(NAME, &json!({"timestamp": true, "at": "latest"})).await, second.rows);
     });
 }
 

@@ -88,6 +88,7 @@ impl<'a> Upload<'a> {
             && !identity::is_outdated(labels, &settings_labels)
             && (there == state || self.backups.is_recent(&there, identity::time(labels), &state))
         {
+            recorder.explain(&place, there.changed.index).await?;
             let made_at = identity::time(labels);
             return Ok(Some(Current { name: backup.name.clone(), state: there, made_at, bytes: None }));
         }

@@ -151,6 +151,17 @@ impl Recorder {
         self.update(&|record, leader| record.announce(leader, place, index)).await.map(drop)
     }
 
+    /// Records the history of this cluster's source in `place`, which ends at `index`, if only its objects are known. That
+    /// happens when a store that ignores conditions has lost a change of the record. Without its history, a recovery
+    /// can't tell that this source contains the others, and an idle cluster announces no further upload.
+    pub(crate) async fn explain(&self, place: &Place, index: u64) -> Result<(), RoundError> {
+        let is_unexplained = self.view().is_some_and(|view| {
+            let own = view.record.own_source(&view.leader, place);
+            matches!(own, Ok(Some(at)) if view.record.sources[at].writer.is_empty())
+        });
+        if is_unexplained { self.announce(place, index).await } else { Ok(()) }
+    }
+
     /// Notes that `place` has the entries up to `last`. A recovery finds them without that, so a failure is only
     /// reported.
     pub(crate) async fn confirm(&self, place: &Place, last: EntryId) {
