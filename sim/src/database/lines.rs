@@ -69,7 +69,8 @@ pub fn of(connection: &Connection) -> Result<Lines> {
         if !table.is_virtual {
             reader.add_marked(&format!("row|{name}"), &table.query(), &table.are_generated);
         } else if !sql.contains("content=") && !sql.contains("content =") {
-            reader.add(&format!("row|{name}"), &format!("SELECT *, rowid, 0 FROM {quoted}"));
+            // The rowid is visible here, and it identifies the row. As text, even 0 differs from "no rowid".
+            reader.add(&format!("row|{name}"), &format!("SELECT *, rowid, CAST(rowid AS TEXT) FROM {quoted}"));
         }
         for word in WORDS.iter().filter(|_| table.is_virtual && sql.contains(" USING fts") && name != "words") {
             let search = format!("SELECT rowid, 0 FROM {quoted} WHERE {quoted} MATCH '{word}'");

@@ -68,8 +68,7 @@ impl Row {
         let has_rowid = !["", "0"].contains(&&*self.rowid) && self.rowid == other.rowid;
         let has_own_rowid =
             |row: &Self| row.cells.last().and_then(|last| last.rsplit_once('/')).map(|(_, rowid)| rowid.to_string());
-        let is_virtual = has_own_rowid(self).is_some() && has_own_rowid(self) == has_own_rowid(other)
-            || self.rowid == "0" && self.cells.last() == other.cells.last();
+        let is_virtual = has_own_rowid(self).is_some() && has_own_rowid(self) == has_own_rowid(other);
         self.cells[1] == other.cells[1] && (has_rowid || is_virtual || self.cells.get(2) == other.cells.get(2))
     }
 }

@@ -132,6 +132,16 @@ mod tests {
         assert_eq!(check(&Target::Write(1), states.each_ref(), None), Ok(()));
     }
 
+    /// A later write has changed both rows of a table without rowids. The undone write had changed only the second.
+    #[test]
+    fn rows_that_share_only_their_last_value_are_different_rows() {
+        let rows =
+            |one: &str, two: &str| [format!("row|t|1|{one}|8@0"), format!("row|t|2|{two}|8@0")].map(|row| (row, 1));
+        let states = [("k|p", "a|q"), ("k|p", "b|q"), ("k|x", "b|x"), ("k|x", "a|x")]
+            .map(|(one, two)| Lines::from_iter(rows(one, two)));
+        assert_eq!(check(&Target::Write(1), states.each_ref(), Some(&json!({"complete": true}))), Ok(()));
+    }
+
     /// An undo removes no rows unless it can bring back all old rows.
     #[test]
     fn a_row_of_ops_is_in_the_way_only_with_the_same_key() {
