@@ -731,6 +731,10 @@ impl Machine {
     /// Makes the prepared file at `staged` the database, and `applied` the replicated state that belongs to it.
     fn replace(&mut self, staged: &Path, applied: Applied, replacement: Replacement) -> Result<(), Fault> {
         self.sync_changes()?;
+        if applied.changes != self.applied.changes {
+            // The queue is opened again below, at the new number.
+            self.close_changes();
+        }
         self.database.raise_format_version(applied.format_version)?;
         self.database.adopt(staged, &applied.encode(), replacement)?;
         self.abandoned = None;

@@ -17,7 +17,7 @@ use crate::applied::Applied;
 use crate::types::LogId;
 use rqlite_base::world::Event;
 use rqlite_db::checksums::{self, Scrub};
-use rqlite_db::command::{Kind, LoadContent};
+use rqlite_db::command::Kind;
 use rqlite_db::database::{Condition, Fault};
 
 /// What a machine knows about the database that it has abandoned.
@@ -94,12 +94,10 @@ impl Machine {
                 // version 8 its digest would still lack the skipped entries, so attestation would report its data as
                 // wrong. The follower instead gets the leader's database, which comes with the digest.
                 let load = self.load.as_ref().filter(|load| load.id == commit.load_id);
-                let is_own = load.is_some_and(|load| load.spool.is_some() && load.content == LoadContent::Database);
-                // A load that the damage has overtaken is no repair. The other nodes have captured the changes of the
-                // skipped writes, and this node gets them only with their database.
-                let is_overtaken =
-                    abandoned.lacks_writes && abandoned.last.is_some_and(|last| commit.load_id <= last.index);
-                if is_own && !is_overtaken && commit.unchanged_since.is_none() {
+                let is_own = load.is_some_and(|load| load.spool.is_some());
+                // A load repairs the database only if it was proposed as a repair. After any other load, this node would
+                // number its captured changes differently from the nodes that have applied the skipped writes.
+                if is_own && commit.next_change_after_repair.is_some() {
                     return false;
                 }
                 self.load.take_if(|load| load.id == commit.load_id);
@@ -140,30 +138,83 @@ impl Machine {
 
 #[cfg(test)]
 mod tests {
+    use tempfile::TempDir;
+
     use super::super::fixture::{entry, execute, machine};
     use super::*;
     use crate::attestation::INITIAL_DIGEST;
-    use crate::convert::log_id;
-    use crate::load::{Load, Spool};
+    use crate::load::Spool;
     use crate::restoring::AttemptFiles;
     use rqlite_base::format_version::LATEST;
-    use rqlite_db::command::{Inspect, LoadBegin, LoadCommit, Restore};
+    use rqlite_db::command::{Capture, Inspect, LoadBegin, LoadChunk, LoadCommit, LoadContent, Restore, Settings};
     use rqlite_db::temporary::TemporaryFile;
 
-    #[test]
-    fn only_a_load_that_begins_after_the_damage_repairs_the_database() {
-        for (load_id, repairs) in [(1, false), (2, true)] {
-            let (mut machine, directory) = machine();
-            machine.apply(entry(1, execute("CREATE TABLE t(a)")), false).unwrap();
-            machine.abandon();
-            let disk = machine.world.disk.clone();
-            let spool = Spool { id: 1, file: TemporaryFile::new(disk.clone(), directory.path().join("spool")) };
-            let begin = LoadBegin { content: LoadContent::Database.into(), ..LoadBegin::default() };
-            machine.load = Some(Load::begin(&disk, load_id, &begin, Some(spool), directory.path().join("load")));
-            assert!(machine.leaves_out(log_id(1, 3), Some(&execute("INSERT INTO t VALUES(1)")), false));
-            let commit = Kind::LoadCommit(LoadCommit { load_id, ..LoadCommit::default() });
-            assert_eq!(machine.leaves_out(log_id(1, 4), Some(&commit), true), !repairs);
+    /// Returns a node that has captured one change, and then a second one unless it `is_damaged`.
+    fn capturing(is_damaged: bool) -> (Machine, TempDir) {
+        let (mut node, directory) = machine();
+        node.apply(entry(1, Kind::Capture(Capture { on: true })), false).unwrap();
+        node.apply(entry(2, execute("CREATE TABLE t AS SELECT 0 AS a")), false).unwrap();
+        node.apply(entry(3, execute("UPDATE t SET a = 1")), false).unwrap();
+        if is_damaged {
+            node.abandon();
         }
+        node.apply(entry(4, execute("UPDATE t SET a = 2")), false).unwrap();
+        (node, directory)
+    }
+
+    fn apply_next(node: &mut Machine, kind: Kind) {
+        node.apply(entry(node.last_index().unwrap() + 1, kind), false).unwrap();
+    }
+
+    /// Applies the entries of a load of an empty database, which `node` has sent itself.
+    #[allow(clippy::disallowed_methods)]
+    fn load(node: &mut Machine, next_change_after_repair: Option<u64>) {
+        let (source, _directory) = machine();
+        let data = std::fs::read(source.paths.main(source.database.generation())).unwrap();
+        std::fs::create_dir(node.paths.temporary()).unwrap();
+        let path = node.paths.temporary().join("spool");
+        std::fs::write(&path, &data).unwrap();
+        node.add_spool(Spool { id: 1, file: TemporaryFile::new(node.world.disk.clone(), path) });
+        let (size, crc32c) = (data.len() as u64, crc32c::crc32c(&data));
+        apply_next(node, Kind::LoadBegin(LoadBegin { size, spool: 1, content: LoadContent::Database.into() }));
+        let load_id = node.open_load().unwrap();
+        apply_next(node, Kind::LoadChunk(LoadChunk { load_id, data: data.into(), ..LoadChunk::default() }));
+        let commit = LoadCommit { load_id, size, crc32c, next_change_after_repair, ..LoadCommit::default() };
+        apply_next(node, Kind::LoadCommit(commit));
+    }
+
+    /// Writes a row, and returns the numbers of the changes that are yet to be delivered.
+    fn undelivered_after_a_write(node: &mut Machine) -> Vec<u64> {
+        apply_next(node, execute("CREATE TABLE loaded(a)"));
+        apply_next(node, execute("INSERT INTO loaded VALUES(1)"));
+        let mut reader = node.changes().unwrap();
+        let mut position = reader.find(node.applied.delivered).unwrap();
+        std::iter::from_fn(|| reader.next(&mut position).unwrap()).map(|change| change.number).collect()
+    }
+
+    #[test]
+    fn a_load_that_was_not_proposed_as_a_repair_is_none() {
+        let (mut node, _directory) = capturing(true);
+        load(&mut node, None);
+        assert!(!node.condition().is_current());
+    }
+
+    #[test]
+    fn all_nodes_number_their_changes_alike_after_a_repair() {
+        for is_damaged in [true, false] {
+            let (mut node, _directory) = capturing(is_damaged);
+            load(&mut node, Some(1));
+            assert!(node.condition().is_current());
+            assert_eq!(undelivered_after_a_write(&mut node), [0, 1]);
+        }
+    }
+
+    #[test]
+    fn a_change_after_a_repair_does_not_count_as_delivered() {
+        let (mut node, _directory) = capturing(true);
+        apply_next(&mut node, Kind::Settings(Settings { delivered: Some(2), ..Settings::default() }));
+        load(&mut node, Some(1));
+        assert_eq!(undelivered_after_a_write(&mut node), [2]);
     }
 
     #[test]

@@ -384,6 +384,9 @@ impl Machine {
         if commit.is_archived_as_base {
             applied.record_load(commit.load_id, log_id.index, commit.size);
         }
+        if let Some(next) = commit.next_change_after_repair {
+            applied.changes = next.max(applied.delivered);
+        }
         self.replace(load.path(), applied, Replacement::Entry)?;
         Ok(Response::Done)
     }
@@ -465,6 +468,9 @@ impl Machine {
         };
         let digest = self.applied.digest.map(after);
         let mut before = self.applied.clone();
+        // A node that has skipped writes may have recorded fewer changes than were delivered. Its next changes would
+        // then count as delivered too.
+        before.changes = before.changes.max(before.delivered);
         before.note_entry(log_id, write);
         if write.is_some() {
             before.activity.note_load(before.time_ms);

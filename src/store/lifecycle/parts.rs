@@ -351,6 +351,7 @@ impl Store {
             world: parts.world.clone(),
             raft: parts.raft.clone(),
             readers: parts.readers.clone(),
+            observed: parts.observed.clone(),
             fatal: parts.fatal.clone(),
             temporaries: parts.temporaries.clone(),
             leadership: parts.leadership.clone(),
@@ -359,6 +360,7 @@ impl Store {
             checkpointer: parts.checkpointer.clone(),
             archive: parts.archive.clone(),
             uploads: parts.uploads.clone(),
+            damage: parts.damage.clone(),
             author: self.author.clone(),
         }
     }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join;
 use futures::{Stream, StreamExt, TryFutureExt};
+use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -30,6 +31,7 @@ use crate::past::archive::Archive;
 use crate::statements::proposer::Proposer;
 use crate::statements::write_lock::Hold;
 use crate::upkeep::checkpoint::{Checkpointer, Purge};
+use crate::upkeep::damage::Damage;
 use rqlite_base::sql::dump::TextEncoding;
 use rqlite_base::world::lanes::result_of;
 use rqlite_base::world::{Event, File, Lane, Open, World, spawn};
@@ -43,6 +45,7 @@ use rqlite_raft::consensus::Proposed;
 use rqlite_raft::load::Spool;
 use rqlite_raft::log::CHUNK_BYTES;
 use rqlite_raft::machine::{Refusal, Response};
+use rqlite_raft::observed::{DatabaseCondition, Observed};
 use rqlite_raft::types::Payload;
 
 pub use restore::{Attempt, Provenance};
@@ -100,6 +103,7 @@ pub struct Loads {
     pub(crate) world: World,
     pub(crate) raft: Raft,
     pub(crate) readers: Readers,
+    pub(crate) observed: Arc<Mutex<Observed>>,
     pub(crate) fatal: Fatal,
     pub(crate) temporaries: Arc<Temporaries>,
     pub(crate) leadership: Arc<Leadership>,
@@ -108,6 +112,7 @@ pub struct Loads {
     pub(crate) checkpointer: Arc<Checkpointer>,
     pub(crate) archive: Arc<Archive>,
     pub(crate) uploads: Arc<Uploads>,
+    pub(crate) damage: Arc<Damage>,
     /// The client that is recorded as the author in the log entries.
     pub(crate) author: Option<Author>,
 }
@@ -222,13 +227,25 @@ impl Loads {
         mut received: Received,
         unchanged_since: Option<u64>,
     ) -> Result<(Option<Executed>, u64), Error> {
-        // A commit with `unchanged_since` can be refused, and would then leave no state to back up.
-        received.is_archived_as_base = received.content == LoadContent::Database
-            && unchanged_since.is_none()
+        // A commit with `unchanged_since` can be refused. It would then repair nothing, and leave no state to back up.
+        let is_replacement = received.content == LoadContent::Database && unchanged_since.is_none();
+        received.is_archived_as_base = is_replacement
             && (received.length >= BASE_BACKUP_BYTES || self.world.chaos.should_inject("history: a load as a base"))
             && self.archive.has_runs().await?;
         let load_id = self.stage(file, &received).await?;
-        self.commit(LoadCommit { unchanged_since, ..received.into_commit(load_id) }, None).await
+        let next_change_after_repair = self.next_change_if_abandoned().filter(|_| is_replacement);
+        if next_change_after_repair.is_some() && self.damage.is_handing_over() {
+            // A repair would drop the changes that the successor has captured of the writes that this node has skipped.
+            return Err(self.abort(load_id, Error::LeaderNotFound).await);
+        }
+        self.commit(LoadCommit { unchanged_since, next_change_after_repair, ..received.into_commit(load_id) }, None)
+            .await
+    }
+
+    /// If this node has abandoned its database, returns the number of the next change that it would capture.
+    fn next_change_if_abandoned(&self) -> Option<u64> {
+        let observed = self.observed.lock();
+        matches!(observed.database, DatabaseCondition::Abandoned { .. }).then_some(observed.changes)
     }
 
     /// Sends a file to the nodes, and returns the id of the load once a majority has the file. The caller has to commit

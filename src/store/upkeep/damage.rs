@@ -139,7 +139,8 @@ impl Damage {
         self.members.leader().is_some_and(|leader| leader.id != self.members.id())
     }
 
-    fn is_handing_over(&self) -> bool {
+    /// Whether this node leads with a corrupt database, and a healthy node is about to take over.
+    pub(crate) fn is_handing_over(&self) -> bool {
         self.is_damaged()
             && self.leadership.is_leader()
             && self.members.successor_of_damaged().is_some_and(|it| it.database > Database::Waiting)
