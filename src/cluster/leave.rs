@@ -4,19 +4,26 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use tokio::time::{Instant, sleep, timeout};
 
+use super::bootstrap::DESCRIBE_TIMEOUT;
 use super::client::{self, Client};
 use super::wait;
 use rqlite_base::phrases;
 use rqlite_store::Store;
 
-/// Timeout of each step: finding a leader, the request for removal, and the end of this node's leadership.
+/// Timeout of each step: finding a leader, the request for removal, the end of this node's leadership, and the wait
+/// for a quorum without this node.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How many times a node asks to be removed, and the pause after each attempt.
 const ATTEMPTS: usize = 5;
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How soon a voter that doesn't follow the new leader yet is asked again.
+const FOLLOWER_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Minimum time that another node gets to become the leader, even if the shutdown deadline is sooner.
 const STEP_DOWN_TIME_MIN: Duration = Duration::from_secs(2);
@@ -73,6 +80,34 @@ pub async fn leave(store: &Store, client: &Client, options: Options, deadline: I
         wait::for_loss_of_leadership(store, LEAVE_TIMEOUT).await;
     }
     Ok(())
+}
+
+/// After a transfer of leadership, waits until a quorum of the voters follows the new leader, not counting this node.
+/// Returns earlier if too few voters answer, and after [`LEAVE_TIMEOUT`] at the latest.
+///
+/// This node's vote may have been enough to elect the successor, which then has yet to open its connections to the
+/// other voters. Between distant nodes that takes longer than its lease. If this node stopped meanwhile, the successor
+/// would lose its quorum, and fail the writes that it has already accepted.
+pub async fn wait_until_dispensable(store: &Store, client: &Client) {
+    let voters: Vec<_> = store.members().list().into_iter().filter(|member| member.is_voter).collect();
+    let quorum = voters.len() / 2 + 1;
+    let others = voters.iter().filter(|voter| voter.id != store.id());
+    let answers: FuturesUnordered<_> =
+        others.map(|voter| follows_successor(store, client, &voter.node.raft_addr)).collect();
+    let followers = answers.filter(|follows| std::future::ready(*follows)).take(quorum).count();
+    let _ = timeout(LEAVE_TIMEOUT, followers).await;
+}
+
+/// Waits until the node at `address` knows a leader other than this node. Returns false if it doesn't answer.
+async fn follows_successor(store: &Store, client: &Client, address: &str) -> bool {
+    while let Ok(described) = client.describe(address, DESCRIBE_TIMEOUT).await {
+        let leader = described.leader_raft_addr;
+        if !leader.is_empty() && leader != store.members().raft_addr() {
+            return true;
+        }
+        sleep(FOLLOWER_POLL_INTERVAL).await;
+    }
+    false
 }
 
 /// Takes the place of [`leave`] for the node `id` if it is stopped before its store is open. Fails if `options` ask for

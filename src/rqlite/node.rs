@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::select;
+use futures::future::{OptionFuture, select};
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SetOnce, oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -378,10 +378,12 @@ async fn run_with(
         store.archive_before_hand_over().await;
     }
     let left = cluster::leave::leave(&store, client, config.leave, deadline).await;
+    let has_successor = restriction.is_some() && store.leader().is_some_and(|leader| leader.id != store.id());
     drop(restriction);
     closing.send_replace(true);
     let forwarded = timeout(FORWARDED_TIMEOUT, closing.closed());
-    let _ = timeout_at(deadline, async { tokio::join!(serving, forwarded) }).await;
+    let dispensable = OptionFuture::from(has_successor.then(|| cluster::leave::wait_until_dispensable(&store, client)));
+    let _ = timeout_at(deadline, async { tokio::join!(serving, forwarded, dispensable) }).await;
     left?;
     store.close_by(deadline).await;
     if let Some(reporter) = reporter {

@@ -129,6 +129,14 @@ fn a_restart_of_a_distant_leader_fails_no_request() {
     script::three_nodes("0..2", far, |nodes| restart_leaders(nodes, &ALL[..9]));
 }
 
+/// The successor is elected with the vote of the stopping leader, and needs longer than its lease to open connections
+/// to the third node. Until then, it has a quorum only with the stopping leader.
+#[test]
+fn a_stopping_leader_stays_until_its_successor_has_a_quorum_without_it() {
+    let very_far = Conditions { round_trip_ms: 400, bytes_per_second: None, sync_ms: 0 };
+    script::three_nodes("12..18", very_far, |nodes| restart_leaders(nodes, &[Work::Execute, Work::Execute]));
+}
+
 /// When a near follower stops, the answers of the distant ones can come later than the leader expects.
 #[test]
 fn a_commit_waits_while_the_quorum_is_late() {
