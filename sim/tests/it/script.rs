@@ -6,6 +6,7 @@ mod node;
 mod requests;
 mod store;
 
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
 use std::time::Duration;
 
@@ -69,10 +70,11 @@ fn play<F: Future<Output = ()> + 'static>(seed: u64, network: Network, script: i
     let trace = std::env::var_os("TRACE").map_or(Trace::silent(), |path| Trace::start(Path::new(&path)).unwrap());
     driver::enter(Some(seed));
     let outside = Shared::new(trace.clone(), 1);
-    let played = driver::drive(seed, network, |driver| script(Stage { seed, driver, outside }));
-    // Computing the digest also flushes the trace file.
+    let drive = || driver::drive(seed, network, |driver| script(Stage { seed, driver, outside }));
+    let played = catch_unwind(AssertUnwindSafe(drive));
+    // Computing the digest also flushes the trace file, which is needed most after a failed assertion.
     trace.digest();
-    played.unwrap();
+    played.unwrap_or_else(|panic| resume_unwind(panic)).unwrap();
 }
 
 /// Starts a cluster of `nodes`, each with `flags`. The script gets a client and the disk of each.
