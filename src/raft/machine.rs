@@ -366,7 +366,7 @@ impl Machine {
     /// Resumes reads after a fault, unless the database contains half an entry.
     pub fn resume_reads(&mut self) {
         if !self.database.writer().is_partly_applied() {
-            self.current.clear_faulty();
+            self.current.resume_reads();
         }
     }
 
@@ -682,7 +682,7 @@ impl Machine {
             Ok(_) => self.check(),
             Err(fault) => {
                 self.fault = Some(fault.clone());
-                self.current.set_faulty();
+                self.current.stop_reads("the node is stopping");
             }
         }
         result

@@ -23,7 +23,8 @@ pub struct SchemaChanges {
 pub struct CurrentDatabase {
     generation: AtomicU64,
     foreign_keys: AtomicBool,
-    is_faulty: AtomicBool,
+    /// The last generation that may not be read, and why.
+    stopped: Mutex<Option<(u64, &'static str)>>,
     schema_changes: Mutex<SchemaChanges>,
     rowids: Arc<RowidReservations>,
     snapshots: ReadSnapshots,
@@ -36,7 +37,7 @@ impl CurrentDatabase {
         Self {
             generation: AtomicU64::new(generation),
             foreign_keys: AtomicBool::new(false),
-            is_faulty: AtomicBool::new(false),
+            stopped: Mutex::default(),
             schema_changes: Mutex::default(),
             rowids: Arc::default(),
             snapshots,
@@ -69,20 +70,23 @@ impl CurrentDatabase {
         *self.schema_changes.lock()
     }
 
-    /// Stops all reads, after the writer failed in the middle of an entry. The database may then contain half an entry,
-    /// which no client may see.
-    pub fn set_faulty(&self) {
-        self.is_faulty.store(true, Ordering::Release);
+    /// Makes all reads fail with the error `why`, after the writer failed in the middle of an entry. The database may
+    /// then contain half an entry, which no client may see. A generation that replaces it can be read again.
+    pub fn stop_reads(&self, why: &'static str) {
+        *self.stopped.lock() = Some((self.generation(), why));
     }
 
-    /// Whether the database may contain half an entry.
-    pub(crate) fn is_faulty(&self) -> bool {
-        self.is_faulty.load(Ordering::Acquire)
+    /// Fails if reads of `generation` have been stopped.
+    pub(crate) fn check_readable(&self, generation: u64) -> Result<(), String> {
+        match *self.stopped.lock() {
+            Some((last, why)) if generation <= last => Err(why.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Allows reads again. Called once the database is known to contain no half-applied entry.
-    pub fn clear_faulty(&self) {
-        self.is_faulty.store(false, Ordering::Release);
+    pub fn resume_reads(&self) {
+        *self.stopped.lock() = None;
     }
 
     /// Sets the generation that readers open from now on.

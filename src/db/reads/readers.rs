@@ -381,8 +381,9 @@ impl Reader {
 
     fn advance(&mut self, sink: &mut dyn RowSink, enough: usize) -> Progress {
         let advanced = match &mut self.work {
-            Work::Reads(..) if self.current.is_faulty() => Err("the node is stopping".into()),
-            Work::Reads(_, cursor) => Ok(cursor.advance(sink, enough)),
+            Work::Reads(version, cursor) => {
+                self.current.check_readable(version.generation).map(|()| cursor.advance(sink, enough))
+            }
             Work::Failed(why) => Err(why.clone()),
             Work::Idle => unreachable!("rows are requested only until the read is finished"),
         };

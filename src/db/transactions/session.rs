@@ -313,9 +313,7 @@ impl SessionState {
             return Err(AbortReason::Limit(SqlError::new(ffi::SQLITE_TOOBIG, message)));
         }
         let mut opened = self.overlay(last_change)?;
-        if self.current.is_faulty() {
-            return Err(AbortReason::Other("the node is stopping".into()));
-        }
+        self.current.check_readable(self.current.generation()).map_err(AbortReason::Other)?;
         let SessionOptions { time_ms, seed, limits, .. } = &self.options;
         let number = self.steps.len();
         let overlay = &mut opened.overlay;

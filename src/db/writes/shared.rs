@@ -30,7 +30,7 @@ use std::sync::atomic::Ordering;
 use rusqlite::statements::has_deferred_counts;
 
 use super::execute::{Executed, Options, run};
-use super::writer::{DatabaseKind, Scope, Writer};
+use super::writer::{DatabaseKind, Scope, Shared, Writer};
 use crate::binding::cache::Cached;
 use crate::binding::fault::{Failure, Fault};
 use crate::command::{Execute, Limits};
@@ -94,7 +94,7 @@ impl Writer {
     pub(crate) fn abandon(&mut self) {
         // An error is ignored. The transaction then stays open and is never committed, so no reader sees its writes.
         let _ = self.roll_back();
-        self.shared = Default::default();
+        self.shared = Shared { is_partly_applied: self.shared.is_partly_applied, ..Default::default() };
         self.passed_over.clear();
     }
 

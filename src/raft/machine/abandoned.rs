@@ -25,8 +25,8 @@ use rqlite_db::database::{Condition, Fault};
 pub(super) struct Abandoned {
     /// The last entry that was applied to the database.
     pub last: Option<LogId>,
-    /// Whether the database may lack a write that was acknowledged to a client, or that a client has read. If it
-    /// doesn't, the node may still serve reads from the intact pages.
+    /// Whether the database may lack a write that was acknowledged to a client, or that a client has read, or has only
+    /// half of a request. Otherwise the node may still serve reads from the intact pages.
     pub lacks_writes: bool,
 }
 
@@ -45,7 +45,12 @@ impl Machine {
             // stored state.
             self.last_checkpoint = Applied::decode(self.database.applied()).expect("a node can read what it writes");
         }
-        let lacks_writes = self.database.condition() == Condition::Unopened;
+        let has_half_a_request = self.database.writer().is_partly_applied();
+        if has_half_a_request {
+            // `lacks_writes` keeps new reads away, but others may be under way already.
+            self.current.stop_reads("the database is damaged");
+        }
+        let lacks_writes = has_half_a_request || self.database.condition() == Condition::Unopened;
         self.abandoned = Some(Abandoned { last: self.applied.last_applied, lacks_writes });
         self.attestation.set_needs_database(true);
         self.world.chaos.note(Event::DatabaseAbandoned);
