@@ -240,8 +240,12 @@ impl Acknowledgements {
         }
     }
 
-    fn has_lost_entries(&self, node: &Target, vote: &Vote, missing: Option<LogId>) -> bool {
-        self.0.lock().get(node).is_some_and(|(term, known)| term == vote && missing <= Some(*known))
+    /// A member without an instance answers for each data directory that has acknowledged entries under its id.
+    fn has_lost_entries(&self, member: &Target, vote: &Vote, missing: Option<LogId>) -> bool {
+        self.0.lock().iter().any(|(node, (term, known))| {
+            let is_member = node == member || node.id == member.id && member.instance.is_empty();
+            is_member && term == vote && missing <= Some(*known)
+        })
     }
 }
 
@@ -252,6 +256,15 @@ impl Link {
         let connection = open(&self.network.client, &self.target, &self.address, CONNECT_TIMEOUT).await?;
         self.network.leases.record(&self.target.id, connection.peer.lease_ms);
         Ok(Introduced { connection, ours }.into())
+    }
+
+    /// Notes that the target has all entries up to `last`. After a recovery, the membership names the target's instance
+    /// only later. The instance that has answered is noted then, so that the record still holds for the next link.
+    fn note_acknowledged(&self, vote: &Vote, last: Option<LogId>) {
+        let answered = self.open.as_ref().filter(|_| self.target.instance.is_empty());
+        let answered =
+            answered.map(|open| Target { id: self.target.id.clone(), instance: open.connection.peer.instance.clone() });
+        self.network.acknowledgements.record(answered.as_ref().unwrap_or(&self.target), vote, last);
     }
 
     /// Puts this link's connection into the pool of spare connections, for other links to use.
@@ -395,7 +408,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let answer = answer.result(previous, last).map_err(|error| unreachable(&error))?;
         let acknowledgements = &self.network.acknowledgements;
         match answer {
-            Ok(_) => acknowledgements.record(&self.target, &vote, last),
+            Ok(_) => self.note_acknowledged(&vote, last),
             Err(AppendError::Conflict { .. }) if acknowledgements.has_lost_entries(&self.target, &vote, previous) => {
                 let text = "it has lost entries that it had acknowledged; remove it, then let it join with an empty data \
                             directory";
@@ -480,8 +493,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
         _: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let Network { client, snapshots: source, .. } = &self.network;
-        let sending = source.send(client, &self.target, &self.address, vote, snapshot.meta.last_log_id, false);
-        tokio::select! {
+        let last = snapshot.meta.last_log_id;
+        let sending = source.send(client, &self.target, &self.address, vote.clone(), last, false);
+        let answer = tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),
             sent = sending => sent.map_err(|error| {
@@ -493,7 +507,11 @@ impl RaftNetworkV2<TypeConfig> for Link {
                 }
                 StreamingError::Unreachable(Unreachable::new(&error))
             }),
+        }?;
+        if answer.vote == vote {
+            self.note_acknowledged(&vote, last);
         }
+        Ok(answer)
     }
 }
 
@@ -524,6 +542,7 @@ mod tests {
         acknowledgements.record(&b, &term3, Some(log_id(1, 5)));
         assert!(acknowledgements.has_lost_entries(&b, &term3, Some(log_id(2, 7))));
         assert!(acknowledgements.has_lost_entries(&b, &term3, Some(log_id(1, 5))));
+        assert!(acknowledgements.has_lost_entries(&target("b", ""), &term3, Some(log_id(2, 7))));
         // A node needn't have entries after the last one that it acknowledged.
         assert!(!acknowledgements.has_lost_entries(&b, &term3, Some(log_id(2, 8))));
         assert!(!acknowledgements.has_lost_entries(&a, &term3, Some(log_id(2, 7))));
