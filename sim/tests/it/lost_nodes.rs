@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use hyper::Method;
+use rqlite::world::Event;
 use sim::world::disk::{Counted, Error, Failure, PowerFailure};
 use tokio::time::sleep;
 
@@ -34,6 +35,30 @@ fn a_node_that_comes_back_empty_does_not_vote_in_its_old_place() {
         for node in &mut nodes {
             node.wait_for_values(&[1, 2, 3]).await;
         }
+    });
+}
+
+/// The follower acknowledges entries while the membership lacks its instance. The leader fills that in while the
+/// follower is down.
+#[test]
+fn an_older_copy_of_a_disk_is_kept_out_right_after_a_recovery() {
+    script::machines(["n1", "n2", "n3"], |mut nodes| async move {
+        form(&mut nodes).await;
+        give_peers(&nodes.each_ref()).await;
+        for node in &nodes {
+            node.start().await;
+        }
+        sleep(Duration::from_millis(200)).await;
+        nodes.iter().for_each(|node| node.disk.keep());
+        nodes[0].insert(2).await;
+        let follower = nodes.iter_mut().find(|node| !node.leads()).unwrap();
+        follower.wait_for_values(&[1, 2]).await;
+        follower.kill().await;
+        sleep(ELECTIONS).await;
+        follower.disk.restore();
+        follower.start().await;
+        sleep(ELECTIONS).await;
+        assert!(follower.count(Event::MemberKeptOut) > 0);
     });
 }
 

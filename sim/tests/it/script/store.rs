@@ -309,9 +309,14 @@ impl Node {
         self.machine.disk.speed_up();
     }
 
+    /// Returns how often `event` has happened in this cluster.
+    pub fn count(&self, event: Event) -> u64 {
+        self.shared.history().reached.count(event)
+    }
+
     /// Returns how often a node of this cluster has begun to lead.
     pub fn terms(&self) -> u64 {
-        self.shared.history().reached.count(Event::TermWithLeader)
+        self.count(Event::TermWithLeader)
     }
 
     /// Waits until [`Node::terms`] exceeds `terms`.
