@@ -58,6 +58,38 @@ fn the_next_leader_waits_for_a_listing_before_it_gives_a_timeline_up() {
     });
 }
 
+/// The listing shows only the first segment, and a stale answer denies the second. The end of the first segment is no
+/// longer in the Raft log, so the leader can't continue from there.
+#[test]
+fn a_stale_answer_about_a_segment_does_not_end_the_timeline() {
+    script::with_store("0..1", async |scene: Scene| {
+        scene.decide(|_, _| Some(Outcome::Done));
+        let settings = scene.settings(true, NAME, &json!({"interval": "never", "history": {"every": "1s"}}));
+        let flags = &["-auto-backup=/backup.json", "-raft-snap=4", "-raft-snap-int=500ms"];
+        let mut node = scene.start("first", settings, flags, 0).await;
+        for _ in 0..2 {
+            node.write().await;
+            node.wait_for_archive().await;
+        }
+        scene.objects.set_listings(Listings { lag: Duration::from_secs(600), cut_after: None });
+        for _ in 0..20 {
+            node.write().await;
+            node.wait_for_archive().await;
+        }
+        let before = node.wait_for_archive().await;
+
+        node.kill().await;
+        scene.decide(|what, key| {
+            Some(if what == "HeadObject" && key.contains("/log/") { Outcome::Stale } else { Outcome::Done })
+        });
+        node.start().await;
+        node.write().await;
+        sleep(Duration::from_secs(3)).await;
+        scene.decide(|_, _| Some(Outcome::Done));
+        assert_eq!(timeline(&node.wait_for_archive().await), timeline(&before));
+    });
+}
+
 /// A manifest that was derived from a lagging listing lacks the predecessor. It isn't out of date for that.
 #[test]
 fn a_recovery_takes_no_backup_of_an_unknown_predecessor_for_the_newest() {

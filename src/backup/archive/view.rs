@@ -22,7 +22,6 @@ use std::time::Duration;
 
 use futures::TryStreamExt;
 use futures::future::ready;
-use tokio::time::sleep;
 
 use super::pages::{Object, ObjectId};
 use super::timelines::{self, Indexed, Timeline};
@@ -30,8 +29,8 @@ use crate::access::unpack::Error;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{self as objects, Bucket, ListedObject};
 
-/// How long a leader waits for a listing to show a timeline that seems to be gone.
-const LISTING_LAG: Duration = Duration::from_secs(5);
+/// How long a leader waits for a listing to show objects of its timeline that seem to be gone.
+pub(crate) const LISTING_LAG: Duration = Duration::from_secs(5);
 
 /// What the object store says about one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,17 +87,6 @@ async fn look_up(bucket: &dyn Bucket, names: &[String]) -> Result<Vec<Presence>,
 /// Returns the timeline of which the manifest has `recorded` these base backups.
 pub(crate) async fn timeline(bucket: &dyn Bucket, recorded: &Timeline) -> Result<Timeline, Error> {
     complete(bucket, Timeline::open(bucket, &recorded.directory).await?, recorded).await
-}
-
-/// Like [`timeline`], for a leader that gives its timeline up if that has no base backup. This leaves a gap for good,
-/// and without conditional writes, the manifest may lack a new timeline too. So the listing gets time to catch up.
-pub(crate) async fn timeline_to_continue(bucket: &dyn Bucket, recorded: &Timeline) -> Result<Timeline, Error> {
-    let found = timeline(bucket, recorded).await?;
-    if !found.bases.is_empty() {
-        return Ok(found);
-    }
-    sleep(LISTING_LAG).await;
-    timeline(bucket, recorded).await
 }
 
 /// Like [`timeline`], for the search for gaps. It leaves out the base backups that aren't listed yet, because the

@@ -2,6 +2,7 @@
 //! entry, and otherwise in a new timeline.
 
 use futures::StreamExt;
+use tokio::time::sleep;
 
 use super::archiver::{ArchiveMemory, Archiver, TimelineCursor, place_of};
 use crate::access::unpack;
@@ -20,6 +21,16 @@ use rqlite_store::timeline::TimelineState;
 /// successor of another one.
 pub(super) fn first_number(first: u64) -> u64 {
     first.wrapping_mul(0x9e37_79b9_7f4a_7c15)
+}
+
+/// What a leader finds when it looks for the end of its timeline.
+enum Ending {
+    /// This node's log continues the timeline from here.
+    Ours(Box<TimelineCursor>),
+    /// The object store shows less than the cluster has archived, and this node's log doesn't continue that part.
+    Early,
+    /// The timeline's end doesn't match this node's log.
+    Foreign,
 }
 
 impl Archiver {
@@ -46,14 +57,19 @@ impl Archiver {
             {
                 recorded.add(ListedObject { name, ..ListedObject::default() });
             }
-            let found = view::timeline_to_continue(bucket, &recorded).await?;
-            let why = match self.resume(bucket, &found, progress).await {
+            let mut ending = self.resume(bucket, &recorded, progress).await;
+            if matches!(ending, Ok(Ending::Early)) {
+                // Giving the timeline up leaves a gap for good, so the object store gets time to catch up.
+                sleep(view::LISTING_LAG).await;
+                ending = self.resume(bucket, &recorded, progress).await;
+            }
+            let why = match ending {
                 // Neither passes by itself, so waiting would stop the archive for good.
                 Err(RoundError::Read(unpack::Error::Damaged(why))) => why,
                 Err(RoundError::Read(unpack::Error::Store(Error::Cold(why)))) => why.to_string(),
-                position => match position? {
-                    Some(position) => return Ok(position),
-                    None => "this node's log doesn't continue it".into(),
+                ending => match ending? {
+                    Ending::Ours(position) => return Ok(*position),
+                    Ending::Early | Ending::Foreign => "this node's log doesn't continue it".into(),
                 },
             };
             self.health().has_lost_objects = true;
@@ -100,16 +116,17 @@ impl Archiver {
         Ok(view.record.own_source(&view.leader, &place_of(timeline)?).is_ok())
     }
 
-    /// Returns where this node continues the timeline, or `None` if its log doesn't match.
+    /// Compares the end of the timeline, of which the manifest has `recorded` a part, with this node's log.
     async fn resume(
         &self,
         bucket: &dyn Bucket,
-        found: &Timeline,
+        recorded: &Timeline,
         progress: &ArchiveProgress,
-    ) -> Result<Option<TimelineCursor>, RoundError> {
-        let Some(Indexed { object: newest, .. }) = found.bases.last() else { return Ok(None) };
+    ) -> Result<Ending, RoundError> {
+        let found = &view::timeline(bucket, recorded).await?;
+        let Some(Indexed { object: newest, .. }) = found.bases.last() else { return Ok(Ending::Early) };
         if !self.may_continue(&found.name).await? {
-            return Ok(None);
+            return Ok(Ending::Foreign);
         }
         let base = timelines::describe(bucket, &newest.name).await?;
         let mut at = self.position_after(found.name.clone(), newest.name.clone(), &base);
@@ -128,7 +145,13 @@ impl Archiver {
             let number = timelines::number(bucket, &segment.name).await?;
             at.number = number.map_or(first_number(at.next), |number| number.wrapping_add(1));
         }
-        Ok(if is_ours && !has_applied(bucket, found, &progress.skipped).await? { Some(at) } else { None })
+        Ok(if is_ours && !has_applied(bucket, found, &progress.skipped).await? {
+            Ending::Ours(Box::new(at))
+        } else if !is_ours && at.next <= progress.archived {
+            Ending::Early
+        } else {
+            Ending::Foreign
+        })
     }
 
     /// Moves `at` past the segment whose upload has just failed, if the segment exists because only the response was
