@@ -134,7 +134,10 @@ fn without_merges(states: [&Lines; 4], is_complete: bool) -> Result<[Lines; 4], 
     changed.sort_by_cached_key(|later| !has_merge_by_rowid(later));
     for later in changed {
         // A table without a key may have several equal rows, of which a later write has changed only one.
-        let is_gone = |new: &Row| present.count(&new.line()) < visible[1].count(&new.line());
+        // If a later write has copied the row before it was changed, only the rowid shows that.
+        let is_changed =
+            |new: &Row| !["", "0"].contains(&&*new.rowid) && new.rowid == later.rowid && new.line() != later.line();
+        let is_gone = |new: &Row| present.count(&new.line()) < visible[1].count(&new.line()) || is_changed(new);
         // The undo has either left the row alone, or made a row that wasn't there. An equal row that it has found in
         // the table is no result of a merge.
         let is_new = |got: &Row| visible[3].count(&got.line()) > visible[2].count(&got.line());

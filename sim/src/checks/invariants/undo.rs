@@ -102,6 +102,15 @@ mod tests {
     }
 
     #[test]
+    fn a_row_is_merged_although_a_later_write_has_copied_it() {
+        let rows = |rows: &[&str]| rows.iter().map(|row| (format!("row|t|{row}"), 1)).collect::<Lines>();
+        let [before, after, now] = [rows(&["4|a@1"]), rows(&["3|a@1"]), rows(&["3|b@1", "3|a@2"])];
+        let check = |result| check(&Target::Write(1), [&before, &after, &now, &rows(result)], None);
+        assert_eq!(check(&["4|b@1", "3|a@2"]), Ok(()));
+        assert!(check(&["4|a@1", "3|a@2"]).is_err() && check(&["4|b@1"]).is_err());
+    }
+
+    #[test]
     fn a_merge_must_keep_the_later_value_and_name_a_conflict() {
         let row = |values: &str| [(format!("row|t|7|{values}@7"), 1)].into_iter().collect::<Lines>();
         let complete = json!({"complete": true});
