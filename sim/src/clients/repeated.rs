@@ -12,11 +12,6 @@ use crate::database::ops::append;
 
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Replaces [`CALL_TIMEOUT`] for a queued write, which waits for two writes. A node's queue writes one batch at a time,
-/// and goes on with a batch whose client has given up. A repeated call therefore waits for the batch of the previous
-/// call, and then for its own.
-const QUEUED_TIMEOUT: Duration = CALL_TIMEOUT.saturating_mul(2);
-
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Clone, Copy, Debug)]
@@ -47,7 +42,7 @@ pub(super) async fn succeeds_in_time(
         let statements = vec![append(shared.history().next_id())];
         let is_done = match call {
             Call::Write => writes::execute(client, statements, true, CALL_TIMEOUT, shared).await.is_some(),
-            Call::QueuedWrite => writes::push(client, statements, true, QUEUED_TIMEOUT, shared).await.is_some(),
+            Call::QueuedWrite => writes::push(client, statements, true, CALL_TIMEOUT, shared).await.is_some(),
             Call::Read(level) => reads::read_at(client, level, CALL_TIMEOUT, shared).await,
             Call::Transaction => transactions::commit_one(client, shared).await.is_ok(),
             Call::Backup => backups::plain(client, shared).await.is_ok(),
