@@ -240,7 +240,8 @@ impl Acknowledgements {
         }
     }
 
-    /// A member without an instance answers for each data directory that has acknowledged entries under its id.
+    /// Whether `member` had acknowledged the entry that it now reports as `missing`. If the membership names no
+    /// instance for it, the acknowledgements of all instances with its id count.
     fn has_lost_entries(&self, member: &Target, vote: &Vote, missing: Option<LogId>) -> bool {
         self.0.lock().iter().any(|(node, (term, known))| {
             let is_member = node == member || node.id == member.id && member.instance.is_empty();
