@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use super::binding::connection::Connection;
+use super::binding::fault::Fault;
 use super::semantics::authorizer::Role;
 use super::writes::execute::{Executed, Options, Reads};
 use super::writes::writer::Writer;
@@ -21,7 +22,12 @@ pub(crate) fn writer(path: &Path) -> Writer {
 
 /// Runs a client's request. See [`Writer::execute`].
 pub(crate) fn execute(writer: &mut Writer, sqls: &[&str], shares: bool) -> Option<Executed> {
+    try_execute(writer, sqls, shares).unwrap()
+}
+
+/// Like [`execute`], for a request that may end with a fault.
+pub(crate) fn try_execute(writer: &mut Writer, sqls: &[&str], shares: bool) -> Result<Option<Executed>, Fault> {
     let statements = sqls.iter().map(|sql| Statement { sql: sql.to_string(), parameters: Vec::new() }).collect();
     let options = Options { limits: &Limits::default(), reads: Reads::Counts, wants_rows: true, shares, stream: None };
-    writer.execute(&Execute { statements, transaction: false }, &options).unwrap()
+    writer.execute(&Execute { statements, transaction: false }, &options)
 }

@@ -233,7 +233,7 @@ impl Machine {
         };
         machine.set_capture().map_err(|fault| OpenError::Fault { path: paths.changes(), fault })?;
         machine.follow_rules().map_err(|fault| OpenError::Fault { path: machine.paths.directory(), fault })?;
-        if machine.database.condition() == Condition::Unopened {
+        if machine.database.condition() != Condition::Usable {
             machine.abandon();
         }
         machine.observe(None);

@@ -37,6 +37,12 @@ pub fn take() -> Option<String> {
     RECORDED.with(|recorded| recorded.borrow_mut().take())
 }
 
+/// Fails if a call has failed since [`clear`]. SQLite ignores some failures, so work that has succeeded needs this check
+/// too. If it can't read `sqlite_stat1` while it loads a schema, for example, it plans without the statistics.
+pub(crate) fn check() -> Result<(), Fault> {
+    take().map_or(Ok(()), |recorded| Err(Fault(recorded)))
+}
+
 /// This node can't go on applying entries: a call below SQLite failed, or another program has locked the database.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("{0}")]

@@ -22,6 +22,7 @@ use super::temporary::COPY_FREE_MIN;
 use super::wal_syncs::WalSyncs;
 use crate::SqlError;
 use crate::binding::connection::Connection;
+use crate::binding::fault;
 pub use crate::binding::fault::Fault;
 use crate::integrity::checksums::{ALL_PAGES, Checksums, Scrub, Scrubbed, incoming};
 use crate::integrity::damage::DamageReport;
@@ -258,7 +259,9 @@ impl Database {
         assert!(staged != self.main_path(), "the database would be replaced by its own file");
         disk.rename(staged, &main).map_err(fault)?;
         let checksums = self.checksums_of_staged(staged, generation).map_err(fault)?;
+        fault::clear();
         let connection = Connection::open(&main, self.vfs(), Role::Writer).map_err(Fault::of)?;
+        fault::check()?;
         let frames = checkpoint(&connection, rusqlite::ffi::SQLITE_CHECKPOINT_TRUNCATE)?;
         assert!(frames.all_checkpointed(), "the new main file is incomplete without its WAL");
         // Makes the names of the file, its WAL and its checksums durable.

@@ -155,11 +155,9 @@ impl Writer {
         if self.shared.scope == Scope::Statements && ran.is_ok() {
             ran = self.close_shared().and(ran);
         }
-        let is_fault = matches!(ran, Err(Failure::Fault(_)));
-        self.shared.is_partly_applied = is_fault && self.connection.commits.load(Ordering::Relaxed) > committed;
-        let executed = self.undo_if_failed(ran)?;
-        self.end()?;
-        Ok(executed)
+        let ended = self.undo_if_failed(ran).and_then(|executed| self.end().map(|()| executed));
+        self.shared.is_partly_applied = ended.is_err() && self.connection.commits.load(Ordering::Relaxed) > committed;
+        ended
     }
 
     /// Called before each statement. A plain write joins the shared transaction, and begins it if necessary. Any other

@@ -88,10 +88,8 @@ impl Writer {
             self.renew_schema(seen::STATISTICS)?;
             self.shared.database = None;
         }
-        match fault::take() {
-            Some(recorded) => Err(Fault(recorded)),
-            None => Ok(Some(vacuumed)),
-        }
+        fault::check()?;
+        Ok(Some(vacuumed))
     }
 
     /// Does the work of a part, in the open transaction. Also returns whether a root page was moved.

@@ -267,13 +267,13 @@ impl Writer {
 
     /// Removes what the request has set on the connection. A shared transaction stays open.
     pub(crate) fn end(&mut self) -> Result<(), Fault> {
-        if let Some(recorded) = fault::take() {
-            // A recorded fault counts even if the request has succeeded. SQLite ignores some failures, or returns them
-            // as a row (`integrity_check`), and other nodes would then have a different result.
-            return Err(Fault(recorded));
-        }
+        // A recorded fault counts even if the request has succeeded. SQLite ignores some failures, or returns them as a
+        // row (`integrity_check`), and other nodes would then have a different result.
+        fault::check()?;
         self.note_pages();
-        self.clean_up()
+        self.clean_up()?;
+        // The schema may have been read again, and later requests depend on all of it.
+        fault::check()
     }
 
     /// Ends one of the queued requests that share an entry. These requests come from different clients, so the next

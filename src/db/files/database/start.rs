@@ -120,17 +120,24 @@ impl Database {
         }
         checksums::forget_met_damage();
         match database.open_writer(is_new) {
-            Ok(()) => database.condition = Condition::Usable,
+            Ok(condition) => database.condition = condition,
             Err(_) if database.has_met_damage() && !is_new => database.writer = stand_in()?,
             Err(error) => return Err(error),
         }
         Ok(database)
     }
 
-    fn open_writer(&mut self, is_new: bool) -> Result<(), OpenError> {
+    fn open_writer(&mut self, is_new: bool) -> Result<Condition, OpenError> {
         let path = self.main_path();
+        fault::clear();
         let connection = Connection::open(&path, self.vfs(), Role::Writer);
         self.writer = Writer::new(connection.map_err(|error| OpenError::Sql { path: path.clone(), error })?);
+        // Opening reads the schema. A writer that lacks a part of it would compute other results than the other nodes.
+        let condition = match fault::check() {
+            Ok(()) => Condition::Usable,
+            Err(_) if self.has_met_damage() => Condition::Abandoned,
+            Err(fault) => return Err(OpenError::Fault { path, fault }),
+        };
         let is_attached = |checksums| Arc::strong_count(checksums) > 1;
         assert!(self.checksums.as_ref().is_none_or(is_attached), "the VFS of the disk doesn't verify checksums");
         let suspect = self.state.checksums.map(|stored| stored.damaged_page).filter(|page| *page > 0);
@@ -141,7 +148,7 @@ impl Database {
             let scrub = checksums::Scrub::begin(checksums, &self.main_path(), self.vfs());
             drop(scrub.map(|scrub| scrub.read_page(page)));
         }
-        Ok(())
+        Ok(condition)
     }
 
     /// Completes a checkpoint that a crash interrupted. For a new or clean database the same steps start a new WAL, so

@@ -48,6 +48,16 @@ impl Node {
         node
     }
 
+    /// Returns a node with statistics for the query planner, and an offset in the main file that belongs to them.
+    fn analysed() -> (Self, usize) {
+        let mut node = Self::new();
+        node.database.writer.internal("ANALYZE").unwrap();
+        assert_eq!(node.database.checkpoint(b""), Ok(Outcome::Clean));
+        let root = "SELECT rootpage FROM sqlite_schema WHERE name = 'sqlite_stat1'";
+        let page: u32 = node.database.writer.connection.value(root).unwrap();
+        (node, page as usize * 4096 - 1)
+    }
+
     /// Stops the node, lets `change` work on its files, and starts it again.
     fn restart(self, change: impl FnOnce(&Paths)) -> Self {
         let Self { database, paths, _directory } = self;
@@ -154,6 +164,27 @@ fn a_file_that_sqlite_cannot_open_leaves_a_database_that_can_be_replaced() {
         node.database.adopt(&copy, b"", Replacement::Repair).unwrap();
         assert_eq!((node.finding(), node.read()), (None, Ok(VALUE.into())));
     }
+}
+
+/// SQLite ignores a failure to read the statistics, and this writer would plan its statements unlike the other nodes.
+#[test]
+fn a_writer_that_starts_without_its_statistics_is_not_used() {
+    let (node, offset) = Node::analysed();
+    let node = node.restart(|paths| overwrite(&paths.main(1), offset, b"x"));
+    assert_eq!(node.database.condition(), Condition::Abandoned);
+    assert_eq!(node.read(), Ok(VALUE.into()));
+}
+
+#[test]
+fn a_request_after_which_the_statistics_cannot_be_read_is_a_fault() {
+    let (mut node, offset) = Node::analysed();
+    overwrite(&node.paths.main(1), offset, b"x");
+    node.database.writer.internal("PRAGMA shrink_memory").unwrap();
+    // SQLite doesn't use the statistics for these statements, but the writer reads the schema again after them.
+    let sqls = ["CREATE TABLE u(a)", "CREATE TEMP TABLE v(a)"];
+    let Err(fault) = testing::try_execute(&mut node.database.writer, &sqls, false) else { panic!("no fault") };
+    assert!(fault.0.ends_with("fails its checksum"), "{fault}");
+    assert!(node.database.writer.is_partly_applied());
 }
 
 #[test]
