@@ -50,25 +50,7 @@ pub(super) async fn succeeds_in_time(
         if is_done {
             return true;
         }
-        if matches!(call, Call::QueuedWrite) {
-            wait_for_queue(machine, client, deadline).await;
-        }
         sleep(RETRY_INTERVAL).await;
     }
     false
-}
-
-/// Waits until `machine` has written what is in its queue, at most until `deadline`.
-///
-/// A queued write still happens after its wait has timed out, and a queue writes one batch at a time. An attempt that
-/// followed at once would spend its [`CALL_TIMEOUT`] behind the previous one, and so would every later attempt.
-///
-/// Source: `docs/reference/http.md#queued-writes`.
-async fn wait_for_queue(machine: &Machine, client: &mut Client, deadline: Instant) {
-    // After a failed call, the client has moved on to the next node.
-    client.switch_to_machine(machine.name());
-    let rest = deadline.saturating_duration_since(Instant::now());
-    let path = format!("/db/execute?queue&wait&timeout={}ms", rest.as_millis().max(1));
-    // The answer doesn't count as progress: only the next attempt can succeed.
-    let _ = client.post(&path, "[]", rest).await;
 }
