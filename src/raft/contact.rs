@@ -19,6 +19,8 @@ struct State {
     /// The voters that didn't answer on a new connection, and the term in which that was tried.
     unreachable: Vec<String>,
     tried_in: u64,
+    /// How long a quorum took to answer in that attempt.
+    quorum_call: Option<Duration>,
 }
 
 #[derive(Clone, Copy)]
@@ -38,11 +40,17 @@ impl Contact {
         self.0.lock().heard.map_or(0, |heard| heard.commit_index)
     }
 
-    /// Records the `voters` to which this node has failed to open a connection in `term`.
-    pub fn set_unreachable(&self, voters: Vec<String>, term: u64) {
+    /// Records an attempt in `term` to call all other voters: which of them were `unreachable`, and how long a quorum
+    /// took to answer, if one did.
+    pub fn record_calls(&self, unreachable: Vec<String>, quorum_call: Option<Duration>, term: u64) {
         let mut state = self.0.lock();
-        state.unreachable = voters;
+        state.unreachable = unreachable;
+        state.quorum_call = quorum_call;
         state.tried_in = term;
+    }
+
+    pub(super) fn quorum_call(&self) -> Option<Duration> {
+        self.0.lock().quorum_call
     }
 
     /// Returns whether this node can't call the leader that has this `vote`, and which other voters it can't call. A

@@ -38,6 +38,8 @@ pub struct Report {
     pub applied: Option<u64>,
     /// Ids of the voters to which the node can't open a connection.
     pub unreachable: Vec<String>,
+    /// How long the node needs to call a quorum on new connections. Older releases don't report it.
+    pub quorum_call: Option<Duration>,
 }
 
 impl Report {
@@ -53,6 +55,7 @@ impl Report {
             sync_time: Duration::from_millis(sync_ms),
             applied,
             unreachable,
+            quorum_call: answer.quorum_call_ms.map(Duration::from_millis),
         }
     }
 

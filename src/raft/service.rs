@@ -153,6 +153,7 @@ impl RaftService {
                 answer.sync_ms = disk.syncs.longest().max(disk.busy_for).as_millis() as u64;
                 answer.cannot_call = cannot_call;
                 answer.unreachable = unreachable;
+                answer.quorum_call_ms = self.raft.contact.quorum_call().map(|time| time.as_millis() as u64);
                 answer.applied = Some(self.raft.state().applied().map_or(0, |id| id.index));
                 answer.free_bytes = (self.free_bytes)();
                 answer.is_waiting = !self.observed.lock().database.is_current();

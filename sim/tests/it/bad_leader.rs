@@ -98,6 +98,40 @@ fn a_leader_whose_answers_come_too_late_gives_way() {
     });
 }
 
+/// Forms a cluster whose timeouts are so long that a leader with slow links keeps its quorum. The first node leads.
+async fn form_patient_cluster(nodes: &mut [Node; 3]) {
+    for node in &mut *nodes {
+        node.flags = &["-raft-heartbeat-timeout=3s", "-raft-election-timeout=3s", "-raft-leader-lease-timeout=3s"];
+    }
+    script::form(nodes).await;
+}
+
+#[test]
+fn a_leader_with_slow_links_gives_way_although_it_keeps_its_quorum() {
+    script::machines(["n1", "n2", "n3"], |mut nodes| async move {
+        form_patient_cluster(&mut nodes).await;
+        replace_leader(&mut nodes, LastingFault::SlowLinks(Duration::from_millis(900)), 25).await;
+        let queued = nodes[1].client.post("/db/execute?queue&wait", WRITE, Duration::from_secs(1)).await;
+        assert_eq!(queued.unwrap().status, 200);
+    });
+}
+
+#[test]
+fn a_leader_stays_if_it_is_only_distant_or_all_links_are_slow() {
+    for (round_trip_ms, afflicted) in [(600, 1), (900, 3)] {
+        script::machines(["n1", "n2", "n3"], move |mut nodes| async move {
+            form_patient_cluster(&mut nodes).await;
+            let fault = LastingFault::SlowLinks(Duration::from_millis(round_trip_ms));
+            nodes[..afflicted].iter().for_each(|node| node.afflict(fault, &nodes));
+            let terms = nodes[0].terms();
+            for _ in 0..30 {
+                expect_success(&mut nodes[1].client, "/db/execute", WRITE).await;
+            }
+            assert_eq!(nodes[0].terms(), terms, "{fault:?} on {afflicted} nodes");
+        });
+    }
+}
+
 #[test]
 fn a_leader_that_nobody_can_call_gives_way() {
     script::three_nodes("0..1", Conditions::default(), async |mut nodes| {

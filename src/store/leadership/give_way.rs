@@ -133,15 +133,17 @@ impl Progress {
             || shortfall == Some(Shortfall::Unreachable)
             || parts.proposer.write_lock.is_awaited(parts.options.timing.heartbeat_timeout);
         self.stalled = if refuses || waits && !has_applied { self.stalled + 1 } else { 0 };
+        // Slow links delay writes but don't stop them, so they explain no stall.
+        let obstacle = shortfall.filter(|it| !matches!(it, Shortfall::SlowLinks(_)));
         let stall = (self.stalled >= STALL_REPORTED).then(|| {
-            let why = match shortfall {
+            let why = match obstacle {
                 None if now.committed < now.last => "waits for most voters to store its entries",
-                Some(shortfall) => shortfall.text(),
+                Some(obstacle) => obstacle.text(),
                 None => "waits for the holder of the write lock",
             };
             format!("the leader, node {}, {why}", parts.options.node_id)
         });
-        let trouble = (shortfall.is_some() || stall.is_some()).then(|| Trouble { stall: stall.unwrap_or_default() });
+        let trouble = (obstacle.is_some() || stall.is_some()).then(|| Trouble { stall: stall.unwrap_or_default() });
         parts.raft.network.reports.set_leaders_trouble(trouble);
         shortfall
     }
@@ -180,6 +182,7 @@ impl Progress {
             is_stuck: has_due_entry && now.applied == earlier.applied,
             disk,
             sync_time,
+            round_trip: parts.leadership.round_trip(),
         }
     }
 }

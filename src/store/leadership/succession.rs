@@ -19,6 +19,12 @@ use rqlite_raft::types::NodeId;
 /// a cluster whose disks are all slow.
 const DISK_ADVANTAGE_MIN: u32 = 4;
 
+/// The longest round trip that a cluster is meant for, whatever its timeouts. Below it, a distant leader may be what
+/// the operator wants, because it is close to the clients.
+///
+/// Source: `docs/reference/clusters.md#choosing-rafts-timeouts`.
+const ROUND_TRIP_MAX: Duration = Duration::from_millis(700);
+
 /// What a node's database is good for, from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Database {
@@ -66,6 +72,8 @@ pub(crate) struct Leader {
     pub is_stuck: bool,
     pub disk: Disk,
     pub sync_time: Duration,
+    /// How long a quorum takes to answer a heartbeat.
+    pub round_trip: Duration,
 }
 
 /// A voter that answers the leader.
@@ -83,6 +91,8 @@ pub(crate) struct Candidate {
     pub is_ahead: bool,
     pub disk: Disk,
     pub sync_time: Duration,
+    /// How long it needs to call a quorum on new connections, which takes two round trips or more.
+    pub quorum_call: Option<Duration>,
     /// Index of the last entry that it has applied.
     pub applied: u64,
 }
@@ -99,6 +109,8 @@ pub(crate) enum Shortfall {
     SlowDisk(Duration),
     /// Nothing is applied, although the disk is fast. Usually a long statement is running.
     Stuck,
+    /// Writes go on, but each has to wait for several round trips of this length.
+    SlowLinks(Duration),
 }
 
 impl Shortfall {
@@ -107,7 +119,7 @@ impl Shortfall {
         match self {
             Self::Database(_) => 0,
             Self::HungDisk(_) => 1,
-            Self::Space | Self::Unreachable | Self::SlowDisk(_) => 4,
+            Self::Space | Self::Unreachable | Self::SlowDisk(_) | Self::SlowLinks(_) => 4,
             // Nodes don't finish a long statement or a large checkpoint at the same moment.
             Self::Stuck => 20,
         }
@@ -124,6 +136,7 @@ impl Shortfall {
             Self::HungDisk(_) => "has a disk that hangs",
             Self::SlowDisk(_) => "has a disk that is slow or hangs",
             Self::Stuck => "is held up by a long statement or other long work",
+            Self::SlowLinks(_) => "has slow links to most voters",
         }
     }
 }
@@ -137,7 +150,8 @@ impl Leader {
             () if !self.is_reachable => Some(Shortfall::Unreachable),
             () if self.disk == Disk::Hung => Some(Shortfall::HungDisk(self.sync_time)),
             () if self.is_late && self.disk != Disk::Fast => Some(Shortfall::SlowDisk(self.sync_time)),
-            () => self.is_stuck.then_some(Shortfall::Stuck),
+            () if self.is_stuck => Some(Shortfall::Stuck),
+            () => (self.round_trip > ROUND_TRIP_MAX).then_some(Shortfall::SlowLinks(self.round_trip)),
         }
     }
 }
@@ -155,6 +169,10 @@ impl Candidate {
                 could_write && self.sync_time * DISK_ADVANTAGE_MIN < leaders
             }
             Shortfall::Stuck => could_write && self.is_ahead && self.disk == Disk::Fast,
+            // Its own round trip is then less than half of the leader's, so leadership doesn't come back.
+            Shortfall::SlowLinks(leaders) => {
+                could_write && self.disk == Disk::Fast && self.quorum_call.is_some_and(|time| time < leaders)
+            }
         };
         is_better && self.is_connected && self.disk != Disk::Hung
     }

@@ -22,6 +22,13 @@ fn a_leader_gives_way_only_to_a_node_that_does_better() {
         // Connections.
         ("isolated", ["", "isolated"], Some("a")),
         ("isolated", ["isolated", "isolated"], None),
+        // Distance.
+        ("distant", ["", ""], None),
+        ("remote", ["remote", ""], Some("b")),
+        ("remote", ["distant", "remote"], Some("a")),
+        ("remote", ["remote", "remote"], None),
+        ("remote", ["slow", "full"], None),
+        ("remote", ["lags", "older-release"], None),
         // A long statement, which the others run too, or have finished.
         ("slow late stuck", ["lags", "lags"], None),
         ("late stuck", ["lags", "lags ahead"], None),
@@ -57,7 +64,13 @@ fn choose([a, b]: [&str; 2], shortfall: Option<Shortfall>) -> Option<String> {
 fn leader(faults: &str) -> Leader {
     let Candidate { database, has_space, is_connected: is_reachable, disk, sync_time, .. } = candidate("", faults);
     let is_late = faults.contains("late");
-    Leader { database, has_space, is_reachable, is_late, is_stuck: faults.contains("stuck"), disk, sync_time }
+    let is_stuck = faults.contains("stuck");
+    Leader { database, has_space, is_reachable, is_late, is_stuck, disk, sync_time, round_trip: round_trip(faults) }
+}
+
+fn round_trip(faults: &str) -> Duration {
+    let known = [("distant", 400), ("remote", 900)].into_iter().find(|it| faults.contains(it.0));
+    Duration::from_millis(known.map_or(1, |it| it.1))
 }
 
 fn candidate(id: &str, faults: &str) -> Candidate {
@@ -76,6 +89,7 @@ fn candidate(id: &str, faults: &str) -> Candidate {
         is_ahead: has("ahead"),
         disk: Disk::of(sync_time, Duration::from_secs(1)),
         sync_time,
+        quorum_call: (!has("older-release")).then(|| 2 * round_trip(faults)),
         applied: has("ahead").into(),
     }
 }

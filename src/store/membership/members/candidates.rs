@@ -41,6 +41,7 @@ impl Members {
                 is_ahead: applied > own_applied,
                 disk: Disk::of(report.sync_time, self.options.timing.heartbeat_timeout),
                 sync_time: report.sync_time,
+                quorum_call: report.quorum_call,
                 applied,
                 id,
             })
