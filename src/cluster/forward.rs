@@ -92,7 +92,7 @@ impl Client {
     /// response head arrives. The response body is received as fast as the caller reads it.
     ///
     /// `moved` completes with the new leader's address when another node becomes the leader. From then on, this
-    /// function stops trying to connect, and waits for an answer only as long as keep-alives arrive without a gap.
+    /// function stops connecting and sending, and waits for an answer only as long as keep-alives arrive without a gap.
     ///
     /// Errors: after [`Error::NotSent`] and [`Error::Moved`], nothing was done. After any other error, the outcome is
     /// unknown.
@@ -114,14 +114,10 @@ impl Client {
             client,
             is_http_10,
         };
-        let request = proto::Request { credentials: None, kind: Some(Kind::Forward(forward)) }.encode_to_vec();
+        let request = proto::Request { credentials: None, kind: Some(Kind::Forward(forward)) };
         let mut moved = pin!(moved);
-        let mut connection = self.connect(address, limit.connecting, moved.as_mut()).await?;
-        connection.begin(request.into()).await.map_err(Error::NotSent)?;
-        // The other node doesn't act on a body before it has received the end marker, so an error up to here means that
-        // nothing was done.
-        let crc32c = send_pieces(&mut connection, body).await.map_err(Error::NotSent)?;
-        connection.end(crc32c).await?;
+        let mut connection =
+            self.deliver(address, request, body, limit.connecting, Duration::MAX, moved.as_mut()).await?;
 
         let answer = async {
             match connection.answer_unless_replaced(KEEP_ALIVE_TIMEOUT, moved).await? {
@@ -163,17 +159,9 @@ impl Client {
         moved: impl Future<Output = String>,
     ) -> Result<(), Error> {
         let write = proto::Write { client: client.map_or_else(String::new, |address| address.to_string()) };
-        let request = proto::Request { credentials, kind: Some(Kind::Write(write)) }.encode_to_vec();
+        let request = proto::Request { credentials, kind: Some(Kind::Write(write)) };
         let mut moved = pin!(moved);
-        let mut connection = self.connect(address, limit, moved.as_mut()).await?;
-        let sending = async {
-            connection.begin(request.into()).await?;
-            send_pieces(&mut connection, Body::from(execute)).await
-        };
-        // The other node writes nothing before it has the end of the batch.
-        let sent = timeout(limit, sending).await.unwrap_or(Err(peer::Error::Timeout));
-        let crc32c = sent.map_err(Error::NotSent)?;
-        connection.end(crc32c).await?;
+        let mut connection = self.deliver(address, request, Body::from(execute), limit, limit, moved.as_mut()).await?;
         let answer = match connection.answer_unless_replaced(KEEP_ALIVE_TIMEOUT, moved).await? {
             Received::Message(bytes) => proto::Answer::decode(bytes).ok().and_then(|answer| answer.kind),
             Received::Chunk(_) | Received::End(_) => None,
@@ -186,19 +174,39 @@ impl Client {
         }
     }
 
-    /// Connects to the node at `address`. Fails with [`Error::Moved`] as soon as `moved` returns the address of another
-    /// leader. If the old leader's machine is off, nothing answers there, and the attempt would otherwise last for up
-    /// to half a minute.
-    async fn connect(
+    /// Sends `request` and its `body` to the node at `address`, and returns the connection on which the answer will
+    /// come. Connecting may take as long as `connecting`, and the body as long as `sending`.
+    ///
+    /// Gives up as soon as `moved` returns the address of another leader. If the old leader's machine is off, nothing
+    /// accepts a connection there or empties the buffers of an open one, and either wait would last for half a minute.
+    async fn deliver(
         &self,
         address: &str,
-        timeout: Duration,
+        request: proto::Request,
+        body: Body,
+        connecting: Duration,
+        sending: Duration,
         moved: impl Future<Output = String>,
     ) -> Result<Connection, Error> {
+        let mut moved = pin!(moved);
+        // The other node doesn't act on a body before it has received the end marker, so an error in this part means
+        // that nothing was done.
+        let all_but_the_end = async {
+            let mut connection = self.peer.acquire(address, connecting).await?;
+            connection.begin(request.encode_to_vec().into()).await?;
+            let sent = timeout(sending, send_pieces(&mut connection, body)).await;
+            sent.unwrap_or(Err(peer::Error::Timeout)).map(|crc32c| (connection, crc32c))
+        };
+        let (mut connection, crc32c) = tokio::select! {
+            biased;
+            sent = all_but_the_end => sent.map_err(Error::NotSent)?,
+            leader = moved.as_mut() => return Err(Error::Moved(leader)),
+        };
         tokio::select! {
             biased;
-            connection = self.peer.acquire(address, timeout) => connection.map_err(Error::NotSent),
-            leader = moved => Err(Error::Moved(leader)),
+            ended = connection.end(crc32c) => Ok(ended.map(|()| connection)?),
+            // The end marker comes last, so it hasn't left while anything is still in the buffer.
+            leader = moved => Err(if connection.has_unsent() { Error::Moved(leader) } else { peer::Error::Timeout.into() }),
         }
     }
 

@@ -304,6 +304,11 @@ impl Connection {
         Ok(SinkExt::<Bytes>::flush(&mut self.framed).await?)
     }
 
+    /// Whether bytes are still in the buffer. They are never sent if the connection is dropped.
+    pub fn has_unsent(&self) -> bool {
+        !self.framed.write_buffer().is_empty()
+    }
+
     /// Ends a stream. `crc32c` is the checksum of all its chunks.
     pub async fn end(&mut self, crc32c: u32) -> Result<(), Error> {
         self.send(Kind::End(crc32c)).await

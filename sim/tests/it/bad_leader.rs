@@ -116,20 +116,27 @@ fn a_leader_with_slow_links_gives_way_although_it_keeps_its_quorum() {
     });
 }
 
+/// Slows down the links of the first `afflicted` nodes, among them the leader. The leader must stay.
+fn leader_stays_with_slow_links(afflicted: usize, round_trip: Duration) {
+    script::machines(["n1", "n2", "n3"], move |mut nodes| async move {
+        form_patient_cluster(&mut nodes).await;
+        nodes[..afflicted].iter().for_each(|node| node.afflict(LastingFault::SlowLinks(round_trip), &nodes));
+        let terms = nodes[0].terms();
+        for _ in 0..30 {
+            expect_success(&mut nodes[1].client, "/db/execute", WRITE).await;
+        }
+        assert_eq!(nodes[0].terms(), terms);
+    });
+}
+
 #[test]
-fn a_leader_stays_if_it_is_only_distant_or_all_links_are_slow() {
-    for (round_trip_ms, afflicted) in [(600, 1), (900, 3)] {
-        script::machines(["n1", "n2", "n3"], move |mut nodes| async move {
-            form_patient_cluster(&mut nodes).await;
-            let fault = LastingFault::SlowLinks(Duration::from_millis(round_trip_ms));
-            nodes[..afflicted].iter().for_each(|node| node.afflict(fault, &nodes));
-            let terms = nodes[0].terms();
-            for _ in 0..30 {
-                expect_success(&mut nodes[1].client, "/db/execute", WRITE).await;
-            }
-            assert_eq!(nodes[0].terms(), terms, "{fault:?} on {afflicted} nodes");
-        });
-    }
+fn a_leader_stays_if_it_is_only_distant() {
+    leader_stays_with_slow_links(1, Duration::from_millis(600));
+}
+
+#[test]
+fn a_leader_stays_if_all_links_are_slow() {
+    leader_stays_with_slow_links(3, Duration::from_millis(900));
 }
 
 #[test]
@@ -252,6 +259,33 @@ fn a_write_to_a_frozen_leader_fails_soon_and_is_not_sent_again() {
         assert_eq!(answer.text(), r#"{"results":[],"error":"i/o timeout"}"#);
         nodes[1].insert(3).await;
         nodes[1].wait_for_values(&[1, 3]).await;
+    });
+}
+
+/// Freezes the leader, and sends a follower a write of about `bytes`, which must be more than its connection to the
+/// leader buffers. The write hasn't arrived, so it has to go to the next leader.
+async fn write_while_the_leader_freezes(mut nodes: [Node; 3], path: &str, bytes: usize) {
+    // This leaves an open connection to the leader.
+    expect_success(&mut nodes[1].client, path, WRITE).await;
+    nodes[0].afflict(LastingFault::Frozen, &nodes);
+    let write = format!(r#"["INSERT INTO t VALUES(3) /* {} */"]"#, "x".repeat(bytes));
+    let answer = nodes[1].client.post(path, write, Duration::from_secs(15)).await.unwrap();
+    assert!(answer.status == 200 && !answer.text().contains("error"), "{path}: {}", answer.text());
+    nodes[1].wait_for_values(&[1, 2, 3]).await;
+}
+
+#[test]
+fn a_large_write_that_is_stuck_on_its_way_to_a_frozen_leader_goes_to_the_next() {
+    let script = |nodes| write_while_the_leader_freezes(nodes, "/db/execute", 500_000);
+    script::three_nodes("0..1", Conditions::default(), script);
+}
+
+/// This batch is small enough to be sent together with its end marker, and the nodes have no TLS that would buffer it.
+#[test]
+fn a_queued_write_that_is_stuck_on_its_way_to_a_frozen_leader_goes_to_the_next() {
+    script::machines(["n1", "n2", "n3"], |mut nodes| async move {
+        script::form(&mut nodes).await;
+        write_while_the_leader_freezes(nodes, "/db/execute?queue&wait", 30_000).await;
     });
 }
 
