@@ -5,7 +5,7 @@ use std::convert::Infallible;
 use bytes::Bytes;
 use futures::{FutureExt, stream};
 use hyper::StatusCode;
-use hyper::header::{CONTENT_LENGTH, HeaderName, HeaderValue};
+use hyper::header::{CONTENT_LENGTH, EXPECT, HeaderName, HeaderValue};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
@@ -146,10 +146,24 @@ proptest! {
     }
 }
 
+/// The fast path hands this request to hyper with all but its last byte.
+#[test]
+fn a_request_that_is_one_byte_too_long_for_the_fast_path() {
+    let request =
+        format!("GET /broken HTTP/1.1\r\nExpect: 100-continue\r\nContent-Length: 8125\r\n\r\n{}", "x".repeat(8125));
+    assert_eq!(check(request.as_bytes(), Vec::new(), answer_by_path), "HTTP/1.1 100 Continue\r\n\r\n");
+}
+
 /// A handler that returns a different kind of response for each path.
 async fn answer_by_path(request: Request, _: Idle) -> Response {
     let path = request.uri().path().to_string();
+    let expects_continue = request.headers().contains_key(EXPECT);
     let seen = Bytes::from(show(request).await);
+    if expects_continue {
+        // Let hyper send its `100 Continue`. If the client hasn't waited for it, it may still be in hyper's buffer,
+        // depending on how the reads have split the body. A response that breaks at once would discard it.
+        tokio::task::yield_now().await;
+    }
     let pieces = |last| Body::from_stream(stream::iter([Ok(seen.clone()), last]));
     match path.as_str() {
         "/bare" => response::empty(StatusCode::UNAUTHORIZED),
