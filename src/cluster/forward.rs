@@ -23,7 +23,7 @@ use hyper::header::{HeaderMap, HeaderName, HeaderValue};
 use hyper::{StatusCode, Version};
 use prost::Message;
 use tokio::sync::{Semaphore, mpsc};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::body::{Body, Request, Response};
 use super::client::{Client, Error, unexpected};
@@ -34,7 +34,7 @@ use rqlite_auth::Credentials;
 use rqlite_base::world::net::BoxFuture;
 use rqlite_db::command::{BODY_MAX, Execute};
 use rqlite_peer::client::KEEP_ALIVE_TIMEOUT;
-use rqlite_peer::connection::{KEEP_ALIVE_INTERVAL, Received};
+use rqlite_peer::connection::{KEEP_ALIVE_INTERVAL, Received, SUSPICIOUS_SILENCE};
 use rqlite_peer::{self as peer, Connection};
 use rqlite_store::{self as store, Store};
 
@@ -91,17 +91,17 @@ impl Client {
     /// Sends `request` to the node at `address`, and returns its response. The timeouts in `limit` apply only until the
     /// response head arrives. The response body is received as fast as the caller reads it.
     ///
-    /// `moved` completes with the new leader's address when another node becomes the leader. From then on, this
+    /// `moved()` completes with the new leader's address when another node becomes the leader. From then on, this
     /// function stops connecting and sending, and waits for an answer only as long as keep-alives arrive without a gap.
     ///
     /// Errors: after [`Error::NotSent`] and [`Error::Moved`], nothing was done. After any other error, the outcome is
     /// unknown.
-    pub async fn forward(
+    pub async fn forward<F: Future<Output = String>>(
         &self,
         address: &str,
         request: Request,
         limit: Timeouts,
-        moved: impl Future<Output = String>,
+        moved: impl Fn() -> F,
     ) -> Result<Response, Error> {
         let (head, body) = request.into_parts();
         let path_and_query = head.uri.path_and_query().map_or_else(String::new, ToString::to_string);
@@ -115,12 +115,10 @@ impl Client {
             is_http_10,
         };
         let request = proto::Request { credentials: None, kind: Some(Kind::Forward(forward)) };
-        let mut moved = pin!(moved);
-        let mut connection =
-            self.deliver(address, request, body, limit.connecting, Duration::MAX, moved.as_mut()).await?;
+        let mut connection = self.deliver(address, request, body, limit.connecting, Duration::MAX, &moved).await?;
 
         let answer = async {
-            match connection.answer_unless_replaced(KEEP_ALIVE_TIMEOUT, moved).await? {
+            match connection.answer_unless_replaced(KEEP_ALIVE_TIMEOUT, moved()).await? {
                 Received::Message(bytes) => Ok(bytes),
                 Received::Chunk(_) | Received::End(_) => Err(peer::Error::Protocol("the body came before its head")),
             }
@@ -149,20 +147,19 @@ impl Client {
     ///
     /// Errors: after [`Error::NotSent`], [`Error::Moved`], [`Error::Refused`] and [`Error::Unauthorized`], nothing was
     /// written. After any other error, the outcome is unknown.
-    pub(crate) async fn write(
+    pub(crate) async fn write<F: Future<Output = String>>(
         &self,
         address: &str,
         credentials: Option<Credentials>,
         client: Option<IpAddr>,
         execute: Bytes,
         limit: Duration,
-        moved: impl Future<Output = String>,
+        moved: impl Fn() -> F,
     ) -> Result<(), Error> {
         let write = proto::Write { client: client.map_or_else(String::new, |address| address.to_string()) };
         let request = proto::Request { credentials, kind: Some(Kind::Write(write)) };
-        let mut moved = pin!(moved);
-        let mut connection = self.deliver(address, request, Body::from(execute), limit, limit, moved.as_mut()).await?;
-        let answer = match connection.answer_unless_replaced(KEEP_ALIVE_TIMEOUT, moved).await? {
+        let mut connection = self.deliver(address, request, Body::from(execute), limit, limit, &moved).await?;
+        let answer = match connection.answer_unless_replaced(KEEP_ALIVE_TIMEOUT, moved()).await? {
             Received::Message(bytes) => proto::Answer::decode(bytes).ok().and_then(|answer| answer.kind),
             Received::Chunk(_) | Received::End(_) => None,
         };
@@ -177,18 +174,17 @@ impl Client {
     /// Sends `request` and its `body` to the node at `address`, and returns the connection on which the answer will
     /// come. Connecting may take as long as `connecting`, and the body as long as `sending`.
     ///
-    /// Gives up as soon as `moved` returns the address of another leader. If the old leader's machine is off, nothing
+    /// Gives up when `moved()` returns the address of another leader. If the old leader's machine is off, nothing
     /// accepts a connection there or empties the buffers of an open one, and either wait would last for half a minute.
-    async fn deliver(
+    async fn deliver<F: Future<Output = String>>(
         &self,
         address: &str,
         request: proto::Request,
         body: Body,
         connecting: Duration,
         sending: Duration,
-        moved: impl Future<Output = String>,
+        moved: impl Fn() -> F,
     ) -> Result<Connection, Error> {
-        let mut moved = pin!(moved);
         // The other node doesn't act on a body before it has received the end marker, so an error in this part means
         // that nothing was done.
         let all_but_the_end = async {
@@ -200,13 +196,16 @@ impl Client {
         let (mut connection, crc32c) = tokio::select! {
             biased;
             sent = all_but_the_end => sent.map_err(Error::NotSent)?,
-            leader = moved.as_mut() => return Err(Error::Moved(leader)),
+            leader = moved() => return Err(Error::Moved(leader)),
         };
+        // The outcome may be unknown from here on, so an old leader that is alive gets some time to take the rest. It
+        // then answers that it doesn't lead, and the request can be sent again.
+        let given_up = moved().then(|leader| sleep(SUSPICIOUS_SILENCE).map(|()| leader));
         tokio::select! {
             biased;
             ended = connection.end(crc32c) => Ok(ended.map(|()| connection)?),
             // The end marker comes last, so it hasn't left while anything is still in the buffer.
-            leader = moved => Err(if connection.has_unsent() { Error::Moved(leader) } else { peer::Error::Timeout.into() }),
+            leader = given_up => Err(if connection.has_unsent() { Error::Moved(leader) } else { peer::Error::Timeout.into() }),
         }
     }
 

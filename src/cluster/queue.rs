@@ -394,7 +394,7 @@ impl Runner {
         match leader {
             None => self.store.on_behalf_of(author.clone()).execute(request.clone(), None).await.map(|_| ())?,
             Some(address) => {
-                let moved = self.store.members().wait_for_other_leader(&address);
+                let moved = || self.store.members().wait_for_other_leader(&address);
                 let request = request.encode_to_vec().into();
                 self.client.write(&address, credentials.clone(), author.ip(), request, LEADER_TIMEOUT, moved).await?
             }

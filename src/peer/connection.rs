@@ -34,7 +34,7 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(30);
 pub const KEEP_ALIVE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A node that has missed two keep-alives in a row has probably failed. See [`Connection::answer_unless_replaced`].
-const SUSPICIOUS_SILENCE: Duration = Duration::from_millis(1_250);
+pub const SUSPICIOUS_SILENCE: Duration = Duration::from_millis(1_250);
 
 /// A chunk of at least this many bytes is written directly, without copying it into a frame.
 const ZERO_COPY_BYTES_MIN: usize = 64 << 10;

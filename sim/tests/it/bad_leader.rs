@@ -289,6 +289,28 @@ fn a_queued_write_that_is_stuck_on_its_way_to_a_frozen_leader_goes_to_the_next()
     });
 }
 
+/// TLS has buffered the end of this write, so only the old leader can tell that it wasn't done.
+#[test]
+fn a_write_that_reaches_the_old_leader_just_after_the_election_goes_to_the_next() {
+    script::three_nodes("0..3", Conditions::default(), async |mut nodes| {
+        expect_success(&mut nodes[1].client, "/db/execute", WRITE).await;
+        nodes[0].afflict(LastingFault::Frozen, &nodes);
+        let write = format!(r#"["INSERT INTO t VALUES(3) /* {} */"]"#, "x".repeat(40_000));
+        let mut client = nodes[1].another_client();
+        let thawing = async {
+            while !nodes[1..].iter().any(Node::leads) {
+                sleep(Duration::from_millis(10)).await;
+            }
+            sleep(Duration::from_millis(500)).await;
+            nodes[0].thaw();
+        };
+        let (answer, ()) = tokio::join!(client.post("/db/execute", write, Duration::from_secs(15)), thawing);
+        let answer = answer.unwrap().text();
+        assert!(answer.contains("rows_affected"), "{answer}");
+        nodes[1].wait_for_values(&[1, 2, 3]).await;
+    });
+}
+
 #[test]
 fn a_load_does_not_wait_for_a_follower_that_hangs() {
     script::three_nodes("0..1", Conditions::default(), async |[mut leader, follower, _other]| {

@@ -86,7 +86,7 @@ pub(crate) async fn forward_to_node(call: &Call, node: &str, timeout: Duration) 
     let address = members.into_iter().find(|member| member.id == node).ok_or_else(unknown)?.node.raft_addr;
     let client = &call.open()?.cluster;
     let limit = Timeouts { connecting: timeout, working: Some(timeout) };
-    let response = client.forward(&address, request(call, Body::default()), limit, std::future::pending()).await;
+    let response = client.forward(&address, request(call, Body::default()), limit, std::future::pending).await;
     Ok(fix_headers(call, response.map_err(|error| Failure::Transport(cause(error)))?, &address))
 }
 
@@ -171,7 +171,7 @@ async fn try_send(
     let moved = || members.wait_for_other_leader(address);
     let answered = tokio::select! {
         biased;
-        answered = call.open()?.cluster.forward(address, request(call, body), limit, moved()) => answered,
+        answered = call.open()?.cluster.forward(address, request(call, body), limit, moved) => answered,
         Some(leader) = async { Some(moved().await).filter(|_| is_read()) } => Err(Error::Moved(leader)),
     };
     match answered {

@@ -149,6 +149,11 @@ impl Node {
         fault.begin(&self.machine, &machines, &self.shared);
     }
 
+    /// Ends [`LastingFault::Frozen`].
+    pub fn thaw(&self) {
+        self.machine.gate.open();
+    }
+
     /// Lets no node open a connection to another from now on.
     pub fn refuse_connections(&self) {
         self.shared.network.set_refuses_connections(true);
