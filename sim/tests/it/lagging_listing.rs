@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use bucket::{Listings, Outcome};
+use bucket::{Listings, Object, Outcome};
 use serde_json::{Value, json};
 use sim::cluster::object_store::BUCKET;
 use tokio::time::sleep;
 
 use crate::retention::FLAGS;
-use crate::script::{self, BACKUP, NAME, Scene};
+use crate::script::{self, BACKUP, NAME, Node, Scene};
 
 /// After a failed upload, the leader looks up the end of its timeline again. Usually the manifest names the base
 /// backups that a listing hides. But in a store without conditional writes, another cluster can overwrite the manifest.
@@ -87,6 +87,70 @@ fn a_stale_answer_about_a_segment_does_not_end_the_timeline() {
         sleep(Duration::from_secs(3)).await;
         scene.decide(|_, _| Some(Outcome::Done));
         assert_eq!(timeline(&node.wait_for_archive().await), timeline(&before));
+    });
+}
+
+/// Archives three segments, of which the listing shows only the first. Then restarts the node, while stale answers deny
+/// the other two for `hidden`, and archives two more writes. Returns the node, and the two segments as they were.
+async fn write_beside_hidden_segments(scene: &Scene, hidden: Duration) -> (Node, Vec<(String, Object)>) {
+    scene.ignore_conditions();
+    scene.decide(|_, _| Some(Outcome::Done));
+    let mut node = scene.start_first(&json!({"interval": "never", "history": {"every": "1s"}})).await;
+    for _ in 0..2 {
+        node.write().await;
+        node.wait_for_archive().await;
+    }
+    let listed = scene.objects.names();
+    sleep(Duration::from_secs(60)).await;
+    scene.objects.set_listings(Listings { lag: Duration::from_secs(50), cut_after: None });
+    for _ in 0..2 {
+        node.write().await;
+        node.wait_for_archive().await;
+    }
+    let unlisted = scene.objects.names().into_iter().filter(|name| name.1.contains("/log/") && !listed.contains(name));
+    let segments: Vec<_> = unlisted.map(|(_, key)| (key.clone(), scene.objects.get(BUCKET, &key).unwrap())).collect();
+    assert_eq!(segments.len(), 2);
+
+    // The first round that gets through has more to upload than the hidden segments contain.
+    node.kill().await;
+    scene.decide(|_, _| Some(Outcome::Refused(400)));
+    node.start().await;
+    node.write().await;
+    sleep(Duration::from_secs(1)).await;
+    let keys: Vec<String> = segments.iter().map(|(key, _)| key.clone()).collect();
+    scene.decide(move |what, key| {
+        let is_hidden = what == "HeadObject" && keys.iter().any(|hidden| hidden == key);
+        Some(if is_hidden { Outcome::Stale } else { Outcome::Done })
+    });
+    sleep(hidden).await;
+    scene.decide(|_, _| Some(Outcome::Done));
+    node.wait_for_archive().await;
+    node.write().await;
+    node.wait_for_archive().await;
+    (node, segments)
+}
+
+/// The Raft log still has the entries of the hidden segments, so the leader could write them again.
+#[test]
+fn a_leader_waits_for_segments_that_the_cluster_has_archived() {
+    script::with_store("0..1", async |scene: Scene| {
+        let (_node, segments) = write_beside_hidden_segments(&scene, Duration::from_secs(4)).await;
+        for (key, before) in segments {
+            assert!(scene.objects.get(BUCKET, &key).unwrap().body == before.body, "{key} was replaced");
+        }
+    });
+}
+
+/// After waiting in vain, the leader replaces the first hidden segment by one that reaches beyond the second.
+#[test]
+fn a_recovery_passes_a_segment_that_lies_within_another() {
+    script::with_store("0..1", async |scene: Scene| {
+        let (node, segments) = write_beside_hidden_segments(&scene, Duration::from_secs(15)).await;
+        let (key, before) = &segments[0];
+        assert!(scene.objects.get(BUCKET, key).unwrap().body != before.body, "{key} wasn't replaced");
+        node.kill().await;
+        sleep(Duration::from_secs(60)).await;
+        assert_eq!(scene.restored(NAME, &json!({})).await, node.rows);
     });
 }
 

@@ -2,8 +2,8 @@
 //!
 //! A listing may lag: it lacks new objects, and still has removed ones. This module and its children allow for that.
 //! An object that should exist, because the manifest, a root or the segment before it says so, is missing only if a
-//! request for its name says so too. A leader also waits for [`LISTING_LAG`] before it gives up a timeline that seems
-//! to end early.
+//! request for its name says so too. A leader also waits for [`LISTING_LAG`] before it believes that its timeline ends
+//! earlier than the cluster has recorded.
 //!
 //! - This file finds roots, pages and single segments.
 //! - [`survey`] keeps the roots of all timelines, and the pages that they need. Retention plans from that.

@@ -512,7 +512,9 @@ impl Replaying<'_> {
                     Err(error) if has_all && state.last == before && error.affects_one_object() => return Ok(()),
                     Err(error) => return Err(error.into()),
                 };
-                expected = entry.index + 1;
+                // A segment may lie within the one before it, if a leader has written entries again that the object
+                // store had hidden from it.
+                expected = expected.max(entry.index + 1);
                 *self.received += entry.command.as_ref().map_or(0, |command| command.len() as u64);
                 if state.take(entry).await? {
                     meter.note(state.last.index - base, &mut *self.on_progress);

@@ -16,6 +16,9 @@ use rqlite_store::archive::{ArchiveProgress, BaseBackup};
 use rqlite_store::points::TimelineEntry;
 use rqlite_store::timeline::TimelineState;
 
+/// How often a leader looks again, within [`view::LISTING_LAG`], for the end of a timeline that seems to end early.
+const LOOKS_AGAIN: u32 = 5;
+
 /// Returns a sequence number for the segment that begins at `first`, for the case that there is no previous number to
 /// continue from. The number is far from all others, so the search for gaps never mistakes this segment for the
 /// successor of another one.
@@ -31,6 +34,17 @@ enum Ending {
     Early,
     /// The timeline's end doesn't match this node's log.
     Foreign,
+}
+
+impl Ending {
+    /// Whether the object store doesn't show the entry `archived`, up to which the cluster has uploaded its log.
+    fn is_before(&self, archived: u64) -> bool {
+        match self {
+            Self::Ours(at) => at.next <= archived,
+            Self::Early => true,
+            Self::Foreign => false,
+        }
+    }
 }
 
 impl Archiver {
@@ -58,9 +72,13 @@ impl Archiver {
                 recorded.add(ListedObject { name, ..ListedObject::default() });
             }
             let mut ending = self.resume(bucket, &recorded, progress).await;
-            if matches!(ending, Ok(Ending::Early)) {
-                // Giving the timeline up leaves a gap for good, so the object store gets time to catch up.
-                sleep(view::LISTING_LAG).await;
+            // If the object store shows less than the cluster has archived, it gets time to catch up. Giving the timeline
+            // up would leave a gap for good, and continuing too early would write segments that overlap the hidden ones.
+            for _ in 0..LOOKS_AGAIN {
+                if !ending.as_ref().is_ok_and(|ending| ending.is_before(*archived)) {
+                    break;
+                }
+                sleep(view::LISTING_LAG / LOOKS_AGAIN).await;
                 ending = self.resume(bucket, &recorded, progress).await;
             }
             let why = match ending {
