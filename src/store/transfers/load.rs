@@ -234,8 +234,8 @@ impl Loads {
             && self.archive.has_runs().await?;
         let load_id = self.stage(file, &received).await?;
         let next_change_after_repair = self.next_change_if_abandoned().filter(|_| is_replacement);
-        if next_change_after_repair.is_some() && self.damage.is_handing_over() {
-            // A repair would drop the changes that the successor has captured of the writes that this node has skipped.
+        if next_change_after_repair.is_some() && self.damage.has_sound_voter() {
+            // A repair would drop the changes that this voter has captured of the writes that this node has skipped.
             return Err(self.abort(load_id, Error::LeaderNotFound).await);
         }
         self.commit(LoadCommit { unchanged_since, next_change_after_repair, ..received.into_commit(load_id) }, None)

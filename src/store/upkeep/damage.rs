@@ -140,10 +140,19 @@ impl Damage {
     }
 
     /// Whether this node leads with a corrupt database, and a healthy node is about to take over.
-    pub(crate) fn is_handing_over(&self) -> bool {
+    fn is_handing_over(&self) -> bool {
         self.is_damaged()
             && self.leadership.is_leader()
             && self.members.successor_of_damaged().is_some_and(|it| it.database > Database::Waiting)
+    }
+
+    /// Whether another voter has lately reported a healthy database, even if it can't be elected at the moment.
+    pub(crate) fn has_sound_voter(&self) -> bool {
+        self.members.others().any(|other| other.is_voter && self.is_sound(&other.id))
+    }
+
+    fn is_sound(&self, id: &str) -> bool {
+        self.raft.network.reports.of(id).is_some_and(|report| report.is_sound())
     }
 
     async fn react_always(&self) {
@@ -170,11 +179,10 @@ impl Damage {
     /// Abandons the database as soon as a healthy node can send its own: the leader, or a read replica if this node has
     /// no successor. Until then, this node keeps serving as well as it can.
     async fn abandon_for_repair(&self) {
-        let is_sound = |id: &str| self.raft.network.reports.of(id).is_some_and(|report| report.is_sound());
         let has_only_replica = || {
             self.leadership.is_leader()
                 && self.members.successor_of_damaged().is_none()
-                && self.members.others().any(|other| !other.is_voter && is_sound(&other.id))
+                && self.members.others().any(|other| !other.is_voter && self.is_sound(&other.id))
         };
         while !self.follows() && !has_only_replica() {
             sleep(POLL_INTERVAL).await;
