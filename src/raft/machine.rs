@@ -20,6 +20,7 @@ mod capture;
 mod check;
 mod command;
 mod passed_over;
+mod request_file;
 mod standby;
 mod steps;
 pub mod transaction;
@@ -45,6 +46,7 @@ use abandoned::Abandoned;
 pub use attempt::{Attempt, Suspect};
 use batch::RolledBack;
 use passed_over::PassedOver;
+use request_file::RequestFile;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::sql::dump::TextEncoding;
 use rqlite_base::world::{Event, Look, Origin, UnixTime, World};
@@ -138,6 +140,8 @@ pub struct Machine {
     observed: Arc<Mutex<Observed>>,
     attestation: Attestation,
     outcomes: Arc<Mutex<Outcomes>>,
+    /// `None` in a replay, which is never restarted.
+    request_file: Option<RequestFile>,
     metrics: Arc<Metrics>,
     /// Fingerprint of this process's SQLite and its options.
     fingerprint: String,
@@ -177,7 +181,15 @@ pub struct Machine {
 impl Machine {
     /// Opens the database at its last checkpoint.
     pub fn open(world: &World, paths: &Paths, metrics: Arc<Metrics>) -> Result<Self, StartError> {
-        Self::with(world, paths, Database::open(world, paths)?, metrics)
+        let mut machine = Self::with(world, paths, Database::open(world, paths)?, metrics)?;
+        let mut file = RequestFile::new(paths.requests());
+        let read = file.read(&*world.disk, machine.last_index().unwrap_or(0), &mut machine.outcomes.lock());
+        read.map_err(|error| OpenError::Fault {
+            path: paths.requests(),
+            fault: Fault::io("cannot read the requests of streams")(error),
+        })?;
+        machine.request_file = Some(file);
+        Ok(machine)
     }
 
     /// Creates a machine for a replay: see [`Database::open_temporary`].
@@ -215,6 +227,7 @@ impl Machine {
             observed: Arc::new(Mutex::new(observed)),
             attestation: Attestation::default(),
             outcomes: Arc::default(),
+            request_file: None,
             metrics,
             fingerprint: world.chaos.engine(fingerprint::sqlite_fingerprint()),
             written_for: String::new(),
@@ -442,13 +455,27 @@ impl Machine {
         self.database.present(checkpointed)
     }
 
+    /// Makes durable what the node has recorded about its entries outside of the database. This must precede a
+    /// checkpoint, because a restart doesn't apply the entries before the checkpoint again.
+    fn sync_records(&mut self) -> Result<(), Fault> {
+        if let Some(file) = &mut self.request_file {
+            let unsaved = file.unsaved(&self.outcomes.lock());
+            // A full disk must not prevent the checkpoint, which is what frees space.
+            if let Err(error) = file.save(&*self.world.disk, &unsaved) {
+                let path = self.paths.requests();
+                tracing::warn!("cannot write {}, trying again with the next checkpoint: {error}", path.display());
+            }
+        }
+        self.sync_changes()
+    }
+
     /// Makes a checkpoint: copies the WAL into the main file, which then holds the applied state.
     pub fn checkpoint(&mut self) -> Result<Checkpoint, Fault> {
         self.unless_damaged(Checkpoint::Damaged, |machine| {
             if machine.load.is_some() {
                 return Ok(Checkpoint::LoadOpen);
             }
-            machine.sync_changes()?;
+            machine.sync_records()?;
             let outcome = machine.database.checkpoint(&machine.applied.encode())?;
             Ok(machine.checkpointed(outcome))
         })
@@ -482,7 +509,7 @@ impl Machine {
             if machine.load.is_some() {
                 return Ok(None);
             }
-            machine.sync_changes()?;
+            machine.sync_records()?;
             machine.database.begin_background(&machine.applied.encode())
         })
     }
@@ -494,7 +521,7 @@ impl Machine {
             if machine.load.is_some() {
                 return Ok(Checkpoint::LoadOpen);
             }
-            machine.sync_changes()?;
+            machine.sync_records()?;
             let outcome = machine.database.end_background(background, &machine.applied.encode())?;
             Ok(machine.checkpointed(outcome))
         })
@@ -730,7 +757,7 @@ impl Machine {
 
     /// Makes the prepared file at `staged` the database, and `applied` the replicated state that belongs to it.
     fn replace(&mut self, staged: &Path, applied: Applied, replacement: Replacement) -> Result<(), Fault> {
-        self.sync_changes()?;
+        self.sync_records()?;
         if applied.changes != self.applied.changes {
             // The queue is opened again below, at the new number.
             self.close_changes();

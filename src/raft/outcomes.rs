@@ -11,7 +11,7 @@ use rqlite_db::value::StatementResult;
 
 /// Number of entries whose outcome is remembered. The same number of Hrana requests is remembered too. Together they
 /// take less than 2 MiB.
-const ENTRIES_MAX: usize = 1 << 16;
+pub(crate) const ENTRIES_MAX: usize = 1 << 16;
 
 /// Number of undos that are remembered.
 const UNDOS_MAX: usize = 1000;
@@ -128,9 +128,10 @@ impl Outcomes {
         *entries.start() < known || (*entries.start()..=last).any(has_deleted)
     }
 
-    /// Returns the remembered Hrana requests up to the entry at `last`, as pairs of entry index and request.
-    pub(crate) fn requests(&self, last: u64) -> Vec<(u64, u64)> {
-        self.requests.iter().copied().take_while(|(index, _)| *index <= last).collect()
+    /// Returns the remembered Hrana requests of these `entries`, as pairs of entry index and request.
+    pub(crate) fn requests(&self, entries: RangeInclusive<u64>) -> Vec<(u64, u64)> {
+        let first = self.requests.partition_point(|(index, _)| index < entries.start());
+        self.requests.range(first..).copied().take_while(|(index, _)| index <= entries.end()).collect()
     }
 
     /// Whether a remembered entry at or after the index `from` belongs to the Hrana request `request`.

@@ -157,7 +157,7 @@ impl SnapshotSender {
         let index = applied.last_applied.ok_or(SendError::NoCheckpoint)?.index;
         let end = applied.changes;
         let delivered = applied.delivered;
-        let requests = self.machine.call(move |machine| machine.outcomes().lock().requests(index)).await;
+        let requests = self.machine.call(move |machine| machine.outcomes().lock().requests(0..=index)).await;
         let mut connection = open(client, target, address, IDLE_TIMEOUT).await?;
         let size = pin.size;
         let request = proto::InstallSnapshot {

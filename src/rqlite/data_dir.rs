@@ -40,6 +40,7 @@ fn is_needed(directory: &str, name: &str) -> bool {
         "" => [
             "applying",
             "cdc",
+            "db.requests",
             "db.state",
             "db.state.tmp",
             "extensions",

@@ -49,8 +49,8 @@ pub const NAMES_OF_RQLITE: [&str; 9] = [
 
 /// The files and directories of one of our nodes. `node.json` is moved last, so as long as it is there, the move isn't
 /// complete.
-const NAMES_OF_NODE: [&str; 10] =
-    ["applying", "cdc", "db", "db.state", "forming.json", "past", "raft", "reserve", "tmp", "node.json"];
+const NAMES_OF_NODE: [&str; 11] =
+    ["applying", "cdc", "db", "db.requests", "db.state", "forming.json", "past", "raft", "reserve", "tmp", "node.json"];
 
 const WORK: &str = "takeover";
 const KEPT: &str = "takeover/rqlite";

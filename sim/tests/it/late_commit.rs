@@ -5,9 +5,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use sim::clients::http::Client;
+use sim::world::disk::PowerFailure;
 use tokio::time::sleep;
 
-use crate::script::{self, CALL_TIMEOUT, CREATE, Pair, VOTER, execute, hand_over, retry_get, retry_post, rows};
+use crate::script::{
+    self, CALL_TIMEOUT, CREATE, Node, Pair, VOTER, execute, expect_success, form, hand_over, retry_get, retry_post,
+    rows,
+};
 
 /// Sends a request of a stream. Returns the next baton, and the code of the error if there is one.
 async fn send(node: &mut Client, baton: &Value, sql: &str) -> (Value, Option<String>) {
@@ -207,6 +211,60 @@ fn a_write_in_a_snapshot_is_not_repeated() {
         assert_eq!(send(successor, &baton, "INSERT INTO t VALUES(1)").await.1.as_deref(), Some("OUTCOME_UNKNOWN"));
         assert_eq!(rows(successor).await, 1);
     });
+}
+
+/// The process is new, and the log no longer has the entry of the first attempt.
+#[test]
+fn a_write_before_a_checkpoint_is_not_repeated_after_a_power_failure() {
+    script::machines(["n1"], async |mut nodes| {
+        nodes[0].flags = &["-recent-past=0s"];
+        form(&mut nodes).await;
+        let baton = write_and_purge(&mut nodes[0].client).await;
+        repeat_after_a_power_failure(&mut nodes[0], &baton).await;
+    });
+}
+
+/// The process is new, and the log has never had the entry of the first attempt.
+#[test]
+fn a_write_in_a_snapshot_is_not_repeated_after_a_power_failure() {
+    script::machines(script::NODES, async |mut nodes| {
+        form(&mut nodes).await;
+        let [leader, _, successor] = &mut nodes;
+        successor.kill().await;
+        let baton = write_and_purge(&mut leader.client).await;
+        successor.start().await;
+        successor.wait_for_values(&[1, 2]).await;
+        assert_eq!(script::get(&mut successor.client, "/debug/vars?key=store").await["store"]["num_restores"], 1);
+        repeat_after_a_power_failure(successor, &baton).await;
+    });
+}
+
+const APPEND: &str = "INSERT INTO t VALUES(NULL)";
+
+/// Sends [`APPEND`] on a stream, and removes its entry from the log. Returns the baton that the request had.
+async fn write_and_purge(leader: &mut Client) -> Value {
+    let (baton, _) = send(leader, &Value::Null, "SELECT last_insert_rowid()").await;
+    assert_eq!(send(leader, &baton, APPEND).await.1, None);
+    // The log is purged in whole files, and not while a follower was heard from recently.
+    let filler = json!([["DELETE FROM t WHERE v = ?", "x".repeat(100_000)]]).to_string();
+    for _ in 0..100 {
+        expect_success(leader, "/db/execute", &filler).await;
+    }
+    sleep(Duration::from_secs(40)).await;
+    retry_post(leader, "/snapshot?trailing_logs=1", "").await;
+    sleep(Duration::from_secs(5)).await;
+    baton
+}
+
+async fn repeat_after_a_power_failure(node: &mut Node, baton: &Value) {
+    node.kill().await;
+    node.disk.power_fail(PowerFailure::DropAll);
+    node.start().await;
+    node.wait_for_values(&[1, 2]).await;
+    let name = node.name().to_string();
+    hand_over(&mut node.client, &name).await;
+    assert_eq!(send(&mut node.client, baton, APPEND).await.1.as_deref(), Some("OUTCOME_UNKNOWN"));
+    assert_eq!(rows(&mut node.client).await, 2);
 }
 
 /// The entry is in the log, and the disk fills up while it is applied. The node will apply it when there is space

@@ -34,6 +34,11 @@ impl Paths {
         self.data.join("db")
     }
 
+    /// `db.requests`: the last requests of Hrana streams that have written.
+    pub fn requests(&self) -> PathBuf {
+        self.data.join("db.requests")
+    }
+
     /// `tmp/`: staging files, spool files and SQLite's temporary files. It is emptied at start.
     pub fn temporary(&self) -> PathBuf {
         self.data.join("tmp")

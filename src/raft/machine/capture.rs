@@ -51,8 +51,7 @@ impl Machine {
         self.database.writer().record_changes(None);
     }
 
-    /// Makes the recorded changes durable. This must precede a checkpoint: a restart doesn't replay the entries before
-    /// the checkpoint, so their changes wouldn't be recorded again.
+    /// Makes the recorded changes durable.
     pub(super) fn sync_changes(&self) -> Result<(), Fault> {
         let synced = self.capture.as_ref().map_or(Ok(()), |capture| capture.queue(|queue| queue.sync()));
         synced.map_err(Fault::io("cannot sync the recorded changes"))

@@ -64,6 +64,9 @@ impl Machine {
         self.load = None;
         self.rolled_back = None;
         *self.outcomes.lock() = Default::default();
+        if let Some(file) = &mut self.request_file {
+            file.clear(&*self.world.disk).map_err(Fault::io("cannot remove the requests of streams"))?;
+        }
         self.observed.lock().last_command = next.last_applied;
         self.applied.captures = false;
         self.set_capture()

@@ -130,7 +130,7 @@ impl Machine {
             return self.checkpoint();
         }
         progress.leaves_long_wal = true;
-        self.sync_changes()?;
+        self.sync_records()?;
         let outcome = self.database.checkpoint_keeping_wal(&self.applied.encode())?;
         Ok(self.checkpointed(outcome))
     }
