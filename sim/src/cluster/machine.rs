@@ -351,14 +351,17 @@ impl Machine {
         self.state().stop.as_ref().is_some_and(|stop| *stop.borrow())
     }
 
-    /// Restarts the process with the current peer addresses if its peers moved before it could join them. Only an
-    /// operator can tell it where they are now.
+    /// Restarts the process with the current peer addresses if its peers moved before it could join them, for the first
+    /// time or after its removal. Only an operator can tell it where they are now.
     pub fn correct_addresses(&self) {
-        let is_lost = {
+        let (applied, hosts) = {
             let state = self.state();
-            state.applied == 0 && !state.hosts.is_empty() && state.hosts != self.hosts()
+            (state.applied, state.hosts.clone())
         };
-        if is_lost {
+        let members = self.shared.history().members.committed().clone();
+        let is_listed = |member: &String| hosts.split(',').any(|host| host == self.shared.raft_addr(member));
+        let is_cut_off = !members.contains(&self.name) && !members.iter().any(is_listed);
+        if !hosts.is_empty() && hosts != self.hosts() && (applied == 0 || is_cut_off) {
             self.ask_to_stop();
         }
     }

@@ -65,6 +65,11 @@ impl Members {
         }
     }
 
+    /// Returns the members after the newest entry that is known to be committed.
+    pub fn committed(&self) -> &BTreeSet<String> {
+        &self.committed.1
+    }
+
     /// Checks the replicated state after an entry. Does nothing if some node has applied that entry before.
     pub fn check(&mut self, now: Applied) -> Result<(), String> {
         let index = |applied: &Applied| applied.last_applied.map(|id| id.index);
