@@ -111,10 +111,10 @@ impl Applied {
         if self.format_version >= runs::FORMAT_VERSION { &self.began_with } else { &self.loaded_sha256 }
     }
 
-    /// Notes an entry that was applied. `write` is as for [`Runs::note`].
-    pub(crate) fn note_entry(&mut self, log_id: LogId, write: Option<u64>) {
-        self.runs.note(log_id, write);
-        if write.is_some() && self.times.unsaved_ms == 0 {
+    /// Notes an entry that was applied. The parameters are those of [`Runs::note`].
+    pub(crate) fn note_entry(&mut self, log_id: LogId, seed: Option<u64>, has_changed: bool) {
+        self.runs.note(log_id, seed, has_changed);
+        if seed.is_some() && has_changed && self.times.unsaved_ms == 0 {
             self.times.unsaved_ms = self.time_ms;
         }
     }
@@ -314,7 +314,7 @@ mod tests {
         let mut applied = Applied::default();
         for (index, write) in [(1, None), (2, Some(7)), (3, Some(7)), (4, None)] {
             applied.time_ms = index * 100;
-            applied.note_entry(log_id(1, index), write);
+            applied.note_entry(log_id(1, index), write, true);
         }
         // The last upload is a slow full backup, which the log archive has overtaken.
         for (index, time_ms, unsaved_ms) in [(1, 150, 200), (2, 250, 250), (3, 350, 0), (2, 250, 0)] {

@@ -80,6 +80,8 @@ struct World {
     /// Whether a cluster has gone on after the next one began, or one has begun with anything but a recovery.
     is_tangled: bool,
     ran_last: usize,
+    /// Whether each restart is followed by an attempt to write that changes nothing.
+    has_attempts: bool,
 }
 
 type Rule = for<'a> fn(&World, &'a Record) -> Verdict<'a>;
@@ -89,10 +91,10 @@ impl Cluster {
         self.log.last().map_or(0, |entry| entry.has)
     }
 
-    fn append(&mut self, author: usize, term: u64, has: Numbers, write: Option<u64>) {
+    fn append(&mut self, author: usize, term: u64, has: Numbers, seed: Option<u64>, has_changed: bool) {
         let id = EntryId { term, index: self.log.len() as u64 + 1 };
         let mut runs = Runs::from(self.descent.runs.take().unwrap_or_default());
-        runs.note(log_id(id.term, id.index), write);
+        runs.note(log_id(id.term, id.index), seed, has_changed);
         (self.descent.runs, self.descent.applied) = (Some(runs.to_vec()), id);
         self.log.push(Entry { id, author, has: has | self.has() });
     }
@@ -119,7 +121,7 @@ impl World {
         let descent =
             Descent { cluster, origin, runs: None, applied: EntryId::default(), backup_location: String::new() };
         let mut cluster = Cluster { descent, log: Vec::new(), changed: 1, timeline: None, is_set_aside: false };
-        cluster.append(n, 1, has, None);
+        cluster.append(n, 1, has, None, true);
         self.clusters.push(cluster);
     }
 
@@ -170,7 +172,7 @@ impl World {
                 let number = matches!(step, Step::Write(_)).then_some(1 << self.writes);
                 self.writes += u32::from(number.is_some());
                 let cluster = &mut self.clusters[n];
-                cluster.append(n, cluster.descent.applied.term, number.unwrap_or(0), number.map(u64::from));
+                cluster.append(n, cluster.descent.applied.term, number.unwrap_or(0), number.map(u64::from), true);
                 cluster.changed = cluster.log.len();
                 if cluster.is_set_aside {
                     self.set_aside |= number.unwrap_or(0);
@@ -178,7 +180,10 @@ impl World {
             }
             Step::Restart(n) => {
                 let cluster = &mut self.clusters[n];
-                cluster.append(n, cluster.descent.applied.term + 1, 0, None);
+                let term = cluster.descent.applied.term + 1;
+                // The seed differs from those of the writes, which are powers of two, and between copies of a disk.
+                let attempt = self.has_attempts.then_some(u64::MAX - (term << 8) - n as u64);
+                cluster.append(n, term, 0, attempt, false);
             }
             Step::Upload(n) | Step::BackUp(n) | Step::Stall(n) => self.upload(n, step)?,
             Step::Arrive => {
@@ -314,22 +319,43 @@ fn explore(world: &World, depth: u32, rule: Rule, seen: &mut BTreeMap<u64, u64>)
     Ok(histories)
 }
 
-fn check_all(steps: u32) {
+fn check_all(world: &World, steps: u32) {
     for depth in 1..=steps {
-        let histories = explore(&World::new(), depth, |_, record| decide(record.open()), &mut BTreeMap::new());
+        let histories = explore(world, depth, |_, record| decide(record.open()), &mut BTreeMap::new());
         println!("{} histories of up to {depth} steps", histories.unwrap_or_else(|why| panic!("{why}")));
     }
 }
 
 #[test]
 fn the_rule_holds_in_all_short_histories() {
-    check_all(5);
+    check_all(&World::new(), 5);
+    check_all(&World { has_attempts: true, ..World::new() }, 4);
 }
 
 #[test]
 #[ignore = "slow: `cargo xtask ci history` runs it"]
 fn the_rule_holds_in_all_longer_histories() {
-    check_all(6);
+    check_all(&World::new(), 6);
+    check_all(&World { has_attempts: true, ..World::new() }, 6);
+}
+
+/// A leader with a damaged database skips a command, and uploads it as a write. On its successor, it changes nothing.
+#[test]
+fn a_write_that_a_damaged_leader_has_assumed_is_no_conflict() {
+    use Step::{Restart, Upload, Write};
+    let mut world = World::new();
+    world.take(Restart(0)).unwrap();
+    let mut sound = world.clusters[0].clone();
+    sound.append(0, 2, 0, Some(99), false);
+    world.clusters[0].append(0, 2, 0, Some(99), true);
+    world.clusters[0].changed = sound.log.len();
+    world.take(Upload(0)).unwrap();
+    world.clusters[0] = sound;
+    for step in [Restart(0), Write(0), Upload(0)] {
+        world.take(step).unwrap();
+        world.check(|_, record| decide(record.open()), step).unwrap();
+    }
+    assert_eq!(world.record.sources.len(), 1, "the successor continues the timeline");
 }
 
 #[test]

@@ -15,6 +15,7 @@ pub(crate) struct Writes {
 }
 
 /// The writes of clients in one term: the indexes of the first and the last, and that of the term's last entry.
+/// `written` is 0 if all attempts to write have changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct Run {
     pub id: RunId,
@@ -90,7 +91,9 @@ impl History {
                 Mark { run: run.id.clone(), entry: EntryId { term: run.term.min(entry.term), index } }
             };
             writes.add(mark(run.end));
-            writes.last = Some(mark(run.written));
+            if has_gone_on || run.written > 0 {
+                writes.last = Some(mark(run.written));
+            }
         }
         let end = Mark { run: self.log.clone(), entry };
         if !is_accounted {

@@ -79,7 +79,7 @@ impl FullBackup {
     /// Whether the history of `source` has led to this backup, as far as that is recorded.
     pub(crate) fn belongs_to(&self, source: &Source) -> bool {
         let (recorded, own) = (source.history.at(self.entry()), self.writes());
-        let last_run = source.history.runs.iter().rfind(|run| recorded.of_run(&run.id).is_some());
+        let last_run = source.history.runs.iter().rfind(|run| run.written > 0 && recorded.of_run(&run.id).is_some());
         let has_run = last_run.is_none_or(|run| own.of_run(&run.id).is_some());
         // A backup is announced before its upload. One from a later term is that of another copy of the disk.
         let is_later = (1..self.entry().term).contains(&source.history.known.term);

@@ -275,7 +275,7 @@ impl Machine {
         if self.applied.last_applied != Some(log_id) {
             self.applied.last_applied = Some(log_id);
             let has_changed = self.applied.last_change == Some(log_id);
-            self.applied.note_entry(log_id, if has_changed { write } else { None });
+            self.applied.note_entry(log_id, write, has_changed);
             if has_changed && write.is_some() {
                 self.applied.activity.note_write(log_id.index, self.applied.time_ms, Outcome::of(&response));
             }

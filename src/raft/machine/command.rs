@@ -471,7 +471,7 @@ impl Machine {
         // A node that has skipped writes may have recorded fewer changes than were delivered. Its next changes would
         // then count as delivered too.
         before.changes = before.changes.max(before.delivered);
-        before.note_entry(log_id, write);
+        before.note_entry(log_id, write, true);
         if write.is_some() {
             before.activity.note_load(before.time_ms);
         }
