@@ -187,10 +187,15 @@ impl SimDisk {
 
     /// Runs `inspect`, in which the harness accesses the disk on its own behalf. These operations never fail, even if
     /// the power is off, and are not traced.
+    ///
+    /// Only the calling thread is affected. `inspect` may wait for a page from the object store, and the node uses the
+    /// disk meanwhile.
     pub fn undisturbed<T>(&self, inspect: impl FnOnce() -> T) -> T {
-        self.state().is_harness_reading = true;
+        let thread = std::thread::current().id();
+        self.state().harness_threads.push(thread);
         let result = inspect();
-        self.state().is_harness_reading = false;
+        let threads = &mut self.state().harness_threads;
+        threads.remove(threads.iter().position(|other| *other == thread).expect("it was added above"));
         result
     }
 
@@ -367,7 +372,7 @@ impl SimDisk {
 
     /// Writes the trace line of an operation. `what` is the operation's name, path and numbers.
     fn traced<T>(&self, what: fmt::Arguments<'_>, result: io::Result<T>) -> io::Result<T> {
-        if self.shared.trace.is_silent() || self.state().is_harness_reading {
+        if self.shared.trace.is_silent() || self.state().is_harness_reading() {
             return result;
         }
         match &result {

@@ -65,7 +65,7 @@ impl File for SimFile {
         self.operate(Operation::Read, format_args!("read {path} {offset} {length}"), |state, failure| {
             fail(failure)?;
             let length = state.file(self.inode)?.now.read(buffer, offset);
-            if !state.is_harness_reading {
+            if !state.is_harness_reading() {
                 state.inode(self.inode).rot.spoil(&mut buffer[..length], offset);
             }
             Ok(length)

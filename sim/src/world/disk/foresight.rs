@@ -17,10 +17,10 @@ impl SimDisk {
     }
 
     pub(super) fn announce_sync(&self, path: &Path) {
-        if !self.state().is_harness_reading {
+        if !self.state().is_harness_reading() {
             crate::world::lanes::worker::wait_for_sync(self.sync_time());
         }
-        let is_by_the_node = self.is_powered() && !self.state().is_harness_reading;
+        let is_by_the_node = self.is_powered() && !self.state().is_harness_reading();
         self.shared.watcher.get().filter(|_| is_by_the_node).into_iter().for_each(|watcher| watcher(self, path));
     }
 

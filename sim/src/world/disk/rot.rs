@@ -14,7 +14,7 @@ impl DiskState {
     /// Decides whether the write of `length` bytes at `offset` is misdirected. If it is, returns the bytes that the
     /// node sees at that place before the write.
     pub fn take_misdirection(&mut self, inode: u64, path: &str, offset: u64, length: usize) -> Option<Vec<u8>> {
-        if self.is_harness_reading {
+        if self.is_harness_reading() {
             return None;
         }
         let (_, writes) = self.misdirection.as_mut().filter(|(prefix, _)| path.starts_with(prefix.as_str()))?;
@@ -118,5 +118,22 @@ mod tests {
         file.write_at(b"xx", 2).unwrap();
         assert!(disk.end_misdirection() && disk.has_rotted());
         assert_eq!((&read()[2..4], &disk.undisturbed(read)), (&b"bb"[..], b"aaxxccdd"));
+    }
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "jobs that wait run on threads of their own")]
+    fn the_node_is_not_taken_for_the_harness_while_that_waits() {
+        let disk = SimDisk::new(1);
+        let path = Path::new("/file");
+        let file = disk.open(path, Open::Create).unwrap();
+        let read = || {
+            let mut bytes = [0; 8];
+            file.read_at(&mut bytes, 0).unwrap();
+            bytes
+        };
+        file.write_at(b"aabbccdd", 0).unwrap();
+        assert!(disk.rot(path, 500_000));
+        let of_node = disk.undisturbed(|| std::thread::scope(|scope| scope.spawn(read).join().unwrap()));
+        assert_eq!(&of_node, b"aabbbcdd");
     }
 }

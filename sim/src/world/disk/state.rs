@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use super::content::Content;
@@ -38,8 +39,8 @@ pub struct DiskState {
     pub random: Random,
     /// See [`super::SimDisk::temporaries`].
     pub temporaries: BTreeMap<String, u64>,
-    /// See [`super::SimDisk::undisturbed`].
-    pub is_harness_reading: bool,
+    /// The threads that are within [`super::SimDisk::undisturbed`].
+    pub harness_threads: Vec<ThreadId>,
     /// See [`super::SimDisk::was_full`].
     pub was_full: bool,
     /// See [`super::SimDisk::keep`].
@@ -109,9 +110,14 @@ impl Inode {
 }
 
 impl DiskState {
+    /// Whether the present operation is one of the harness, and not of the node.
+    pub fn is_harness_reading(&self) -> bool {
+        self.harness_threads.iter().any(|thread| *thread == thread::current().id())
+    }
+
     /// Counts an operation. Returns an error if the operation is chosen to fail.
     pub fn admit(&mut self, operation: Operation, path: &str) -> io::Result<()> {
-        if self.is_harness_reading {
+        if self.is_harness_reading() {
             return Ok(());
         }
         if !self.powered {
