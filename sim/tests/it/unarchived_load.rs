@@ -1,5 +1,7 @@
 //! A large load while the object store is away. A leader that has never had the loaded state archives it afterwards.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bucket::Outcome;
@@ -61,5 +63,57 @@ fn a_leader_that_has_got_a_snapshot_archives_the_load_before_it() {
 
         assert!(third.wait_for_archive().await.starts_with(timeline));
         assert_eq!(scene.restored(NAME, &json!({"at": format!("{timeline}/{loaded}")})).await, ["loaded"]);
+    });
+}
+
+/// A round has found that the archive ends just before a load. The object store then holds it up, until another leader
+/// has archived that load, and this node leads again. The cluster has dropped its record of the load by then.
+#[test]
+fn a_round_from_an_earlier_term_does_not_give_up_at_a_load_that_is_archived() {
+    script::with_store("0..1", async |scene: Scene| {
+        let settings = scene.settings(true, NAME, &json!({"interval": "never", "history": {"every": "1s"}}));
+        let mut nodes = scene.start_three(&settings, BACKUP).await;
+        nodes[0].write().await;
+        let leader = nodes.iter().position(script::Node::leads).expect("there is a leader");
+        nodes.rotate_left(leader);
+        let [mut first, mut second, _third] = nodes;
+        first.end_invariants();
+        let before = first.wait_for_archive().await;
+        let timeline = before.split('/').next().unwrap();
+
+        scene.decide(|what, key| (what == "PutObject" && key.contains("/pages/")).then_some(Outcome::Refused(400)));
+        let answer = first.client.post("/db/load", large_database(), TRANSFER_TIME).await.unwrap();
+        assert_eq!(answer.status, 200, "{}", answer.text());
+        tokio::time::sleep(TRANSFER_TIME).await;
+
+        // Each attempt looks for a further segment, and then reads the last one again. That request hangs.
+        let is_held = Arc::new(AtomicBool::new(false));
+        let shared = is_held.clone();
+        let mut has_looked = false;
+        scene.decide(move |what, key| {
+            Some(match what {
+                _ if shared.load(Ordering::Relaxed) => Outcome::Done,
+                "PutObject" if key.contains("/pages/") => Outcome::Refused(400),
+                "HeadObject" => {
+                    has_looked = key.contains("/log/");
+                    Outcome::Done
+                }
+                "GetObject" if has_looked && key.contains("/log/") => {
+                    shared.store(true, Ordering::Relaxed);
+                    Outcome::Never
+                }
+                _ => Outcome::Done,
+            })
+        });
+        first.wait_for("the request", async |_| is_held.load(Ordering::Relaxed).then_some(())).await;
+        hand_over(&mut first.client, second.name()).await;
+        assert!(second.wait_for_archive().await.starts_with(timeline));
+        hand_over(&mut second.client, first.name()).await;
+        // The request times out, and its repetition succeeds.
+        tokio::time::sleep(Duration::from_secs(60)).await;
+
+        first.write().await;
+        let after = first.wait_for_archive().await;
+        assert!(after.starts_with(timeline), "{after} doesn't continue {timeline}");
     });
 }

@@ -94,6 +94,8 @@ pub struct BasePages {
 /// What there is to archive, and how far the archive has got.
 #[derive(Clone, Debug)]
 pub struct ArchiveProgress {
+    /// The term in which this was read.
+    pub term: u64,
     pub cluster_id: String,
     /// The timeline that this database continues; empty if there is none.
     pub timeline: String,
@@ -274,9 +276,11 @@ impl Archive {
 
     /// Returns what there is to archive. Fails if this node doesn't lead.
     pub async fn archive_progress(&self, timeout: Duration) -> Result<ArchiveProgress, Error> {
+        let term = self.leadership.term();
         self.consistency.log_index(timeout).await?;
         let applied = self.raft.machine.call(|machine| machine.applied().clone()).await;
         Ok(ArchiveProgress {
+            term,
             timeline: applied.timeline,
             archived: applied.archived,
             changed: applied.last_change.map_or(0, |id| id.index),

@@ -133,7 +133,8 @@ pub(crate) struct Gaps {
 
 /// What a leader remembers between rounds.
 pub struct ArchiveMemory {
-    position: Option<TimelineCursor>,
+    /// Where the last round has ended, and the term in which it began. Another leader may have gone on since.
+    position: Option<(TimelineCursor, u64)>,
     /// Earliest times for the next base backup, and for the first one of a timeline. They are in the future after a
     /// failed attempt.
     base_after: Instant,
@@ -340,7 +341,9 @@ impl Archiver {
         memory: &mut ArchiveMemory,
     ) -> Result<(), RoundError> {
         let bucket = self.bucket()?;
-        let known = memory.position.take().filter(|at| at.timeline == progress.timeline);
+        let known =
+            memory.position.take().filter(|(at, term)| at.timeline == progress.timeline && *term == progress.term);
+        let known = known.map(|(at, _)| at);
         let is_resuming = known.is_none();
         let mut at = match known {
             Some(at) if now.abs_diff(at.compared) < self.scan_interval() => at,
@@ -365,7 +368,7 @@ impl Archiver {
         if progress.fingerprint_since > at.base.index {
             // The SQLite fingerprint has changed. Later entries can't be replayed on the base backups of this timeline,
             // so the timeline is completed up to the change, and a new one begins.
-            self.upload_log_and_loads(&*bucket, &mut at, progress.fingerprint_since, None, memory).await?;
+            self.upload_log_and_loads(&*bucket, progress, &mut at, progress.fingerprint_since, None, memory).await?;
             at = self
                 .begin(&*bucket, progress, TimelineEntry { timeline: at.timeline, index: at.next - 1 }, memory)
                 .await?;
@@ -375,7 +378,7 @@ impl Archiver {
             // upload was lost. Time-travel queries wait for this record.
             self.store.archive().set_archived(None, at.next - 1, Some(now)).await?;
         }
-        self.upload_log_and_loads(&*bucket, &mut at, progress.changed, Some(now), memory).await?;
+        self.upload_log_and_loads(&*bucket, progress, &mut at, progress.changed, Some(now), memory).await?;
         if at.next <= progress.changed {
             let progress = &ArchiveProgress { timeline: at.timeline.clone(), ..progress.clone() };
             at = self
@@ -392,7 +395,7 @@ impl Archiver {
             let complete_at = self.health().complete_at;
             self.record_complete(&at, complete_at.unwrap_or(now));
         }
-        memory.position = Some(at);
+        memory.position = Some((at, progress.term));
         Ok(())
     }
 
@@ -401,6 +404,7 @@ impl Archiver {
     async fn upload_log_and_loads(
         &self,
         bucket: &dyn Bucket,
+        progress: &ArchiveProgress,
         at: &mut TimelineCursor,
         upto: u64,
         asked_at: Option<UnixTime>,
@@ -415,6 +419,7 @@ impl Archiver {
             // The writes during that upload shouldn't wait for another interval.
             self.store.archive().wake();
             if let Err(why) = added {
+                self.check_term(progress)?;
                 let TimelineCursor { timeline, next, .. } = at;
                 tracing::warn!(
                     "the log archive can't continue timeline {timeline} with the load at log entry {next}, and begins \
@@ -423,6 +428,12 @@ impl Archiver {
                 return Ok(());
             }
         }
+    }
+
+    /// Fails with [`RoundError::Early`] if a term has begun since `progress` was read. A round checks this before it gives
+    /// a timeline up, because another leader may have archived what this round believes to be lost.
+    pub(super) fn check_term(&self, progress: &ArchiveProgress) -> Result<(), RoundError> {
+        if self.store.leadership().term() == progress.term { Ok(()) } else { Err(RoundError::Early) }
     }
 
     fn needs_base(&self, at: &TimelineCursor, progress: &ArchiveProgress) -> bool {

@@ -90,6 +90,7 @@ impl Archiver {
                     Ending::Early | Ending::Foreign => "this node's log doesn't continue it".into(),
                 },
             };
+            self.check_term(progress)?;
             self.health().has_lost_objects = true;
             tracing::warn!(
                 "the log archive can't continue timeline {timeline}, which ends at log entry {archived} or later, and begins another one: \
