@@ -126,16 +126,22 @@ impl Machine {
                 }
             }
         }
-        self.track_fingerprint(entries);
+        self.track_requirements(entries);
         Some(vec![Response::PassedOver; entries.len()])
     }
 
-    /// Tracks which SQLite the cluster requires, according to the skipped entries.
-    fn track_fingerprint(&mut self, entries: &[(Entry, bool)]) {
+    /// Tracks which SQLite and which format version the cluster requires, according to the skipped entries. This node
+    /// may be elected, and then decides who may join.
+    fn track_requirements(&mut self, entries: &[(Entry, bool)]) {
         for (entry, _) in entries {
             match kind(entry) {
-                Some(Kind::Settings(Settings { fingerprint: Some(fingerprint), .. })) => {
-                    self.passed_over.as_mut().expect("entries are being passed over").required = fingerprint;
+                Some(Kind::Settings(Settings { fingerprint, format_version, .. })) => {
+                    if let Some(fingerprint) = fingerprint {
+                        self.passed_over.as_mut().expect("entries are being passed over").required = fingerprint;
+                    }
+                    if let Some(format_version) = format_version {
+                        self.cluster.raise_format_version(format_version);
+                    }
                 }
                 Some(Kind::Recompute(recompute)) => self.choose(entry.log_id.index, recompute),
                 _ => {}
@@ -299,6 +305,18 @@ mod tests {
         machine.apply_missing(&entries[1..]).unwrap();
         assert!(machine.passed_over.is_none());
         assert_eq!(machine.last_index(), Some(5));
+    }
+
+    #[test]
+    fn a_skipped_entry_raises_the_format_version_that_other_nodes_must_know() {
+        let (mut machine, _directory) = machine();
+        let other = Settings { fingerprint: Some("other".into()), ..Settings::default() };
+        machine.apply(entry(1, Kind::Settings(other)), false).unwrap();
+        machine.apply(entry(2, execute("CREATE TABLE t(v)")), false).unwrap();
+        let raise = Settings { format_version: Some(3), ..Settings::default() };
+        assert_eq!(machine.apply(entry(3, Kind::Settings(raise)), false).unwrap(), Response::PassedOver);
+        let identity = rqlite_peer::identity::Identity::new(Default::default(), machine.cluster().clone());
+        assert_eq!(identity.hello().cluster_level, 3);
     }
 
     #[test]

@@ -75,7 +75,7 @@ impl Members {
         // Only new members must have the cluster's fingerprint. An existing member may have been restarted with another
         // version, which `SqliteUpgrade` handles.
         let is_member = |member: &Member| member.id == joiner.id && !is_other(&member.node.instance, &joiner.instance);
-        let ours = self.observed.lock().fingerprint.clone();
+        let ours = self.observed.lock().required_fingerprint.clone();
         if joiner.fingerprint != ours && !members.iter().any(is_member) {
             return Err(Error::OtherFingerprint { ours, theirs: joiner.fingerprint.clone() });
         }
@@ -148,7 +148,8 @@ impl Members {
     fn check_format_version(&self, joiner: &Joiner) -> Result<(), Error> {
         let known =
             self.hello(&joiner.id).map_or(format_version::FIRST, |hello| format_version::named(hello.format_version));
-        let required = format_version::named(self.observed.lock().format_version);
+        // Unlike the applied state, the hello also has a version that this node has seen only in a skipped entry.
+        let required = self.identity().hello().cluster_level;
         if known < required { Err(Error::TooOld(format_version::release(required))) } else { Ok(()) }
     }
 
