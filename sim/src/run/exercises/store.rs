@@ -120,9 +120,13 @@ impl Exercises<'_> {
     async fn remove_the_timeline(&self, store: &Store) -> Checked {
         store.remove_archive(self.shared);
         self.note(Event::TimelineRemoved);
+        // A base backup that was under way can be restored on its own, although the log after it is gone. Only a later
+        // write shows whether the archive is whole again.
+        let written = self.write(self.leader()).await?;
         wait_until("archive: it was removed, and doesn't begin again", async || {
             self.try_write(self.leader()).await;
-            self.is_soon_restorable().await
+            let is_stored = self.reported_index(true).await >= Some(written);
+            self.is_soon_restorable().await && is_stored
         })
         .await
     }
