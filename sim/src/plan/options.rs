@@ -463,6 +463,16 @@ impl Options {
             let others = self.node.flags.iter().copied().filter(|flag| !flag.starts_with("-raft-reap-"));
             self.node.flags = others.collect::<Vec<_>>().leak();
         }
+        if self.conditions.round_time() > Duration::from_secs(3) {
+            // The final checks wait for a moment at which the log archive has every change. There is none if the
+            // leader's own writes follow each other faster than the archive's rounds.
+            let seldom = |flag: &&'static str| match *flag {
+                "-auto-optimize-int=7s" => "-auto-optimize-int=35s",
+                "-auto-vacuum-int=9s" => "-auto-vacuum-int=45s",
+                other => other,
+            };
+            self.node.flags = self.node.flags.iter().map(seldom).collect::<Vec<_>>().leak();
+        }
         self.writes_min /= u64::from(self.conditions.slowdown().pow(2));
         self
     }
