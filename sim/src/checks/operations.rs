@@ -76,7 +76,8 @@ impl fmt::Display for Work {
 /// What an undo reverts.
 #[derive(Clone, Debug)]
 pub enum Target {
-    Write(OpId),
+    /// The write of this operation. The index was already applied when the request was sent.
+    Write(OpId, Index),
     /// All changes to this table after the entry at the first index. The second index was already applied when the
     /// request was sent.
     Table([Index; 2], String),
@@ -86,9 +87,8 @@ pub enum Target {
 impl Target {
     pub fn indexes(&self) -> &[Index] {
         match self {
-            Self::Write(_) => &[],
             Self::Table(indexes, _) => indexes,
-            Self::Database(index) => std::slice::from_ref(index),
+            Self::Write(_, index) | Self::Database(index) => std::slice::from_ref(index),
         }
     }
 }

@@ -31,18 +31,19 @@ pub async fn run(mut client: Client, mut random: Random, workload: Workload, sha
         }
         let Some((op, name)) = mistake(shared.history().operations(), &mut random) else { continue };
         let before = shared.history().operations().index_of[&op] - 1;
+        let sent = shared.history().baseline();
         let (target, parameters) = match random.below(16) {
             0 if shared.history().may_replace_data() => (Target::Database(before), format!("at=recent/{before}")),
             1..4 => {
                 let table = &tables[random.below(tables.len() as u64) as usize].name;
                 let encoded: String = table.bytes().map(|byte| format!("%{byte:02x}")).collect();
                 (
-                    Target::Table([before, shared.history().baseline().max(before)], table.clone()),
+                    Target::Table([before, sent.max(before)], table.clone()),
                     format!("at=recent/{before}&table={encoded}"),
                 )
             }
-            4..8 => (Target::Write(op), format!("write={name}&complete")),
-            _ => (Target::Write(op), format!("write={name}")),
+            4..8 => (Target::Write(op, sent), format!("write={name}&complete")),
+            _ => (Target::Write(op, sent), format!("write={name}")),
         };
         client.switch_to(random.below(client.servers() as u64) as usize);
         // A user may send the same request twice. The second undo of a write must then find nothing left to do.
@@ -50,7 +51,7 @@ pub async fn run(mut client: Client, mut random: Random, workload: Workload, sha
         if random.chance(1, 4) {
             let second = restore(&mut client, target.clone(), &parameters, shared).await;
             let mut history = shared.history();
-            if let (Some(first), Some(second), Target::Write(_)) = (first, second, target)
+            if let (Some(first), Some(second), Target::Write(..)) = (first, second, target)
                 && is_quiet(history.operations(), first + 1..second)
             {
                 history.record_violation(format!("undo: {parameters} has written twice, at {first} and {second}"));
@@ -83,7 +84,8 @@ async fn undo_contested(client: &mut Client, random: &mut Random, shared: &Share
     };
     let undoing = async {
         sleep(undo_delay).await;
-        restore(client, Target::Write(mistake), &format!("write={index}"), shared).await
+        let sent = shared.history().baseline();
+        restore(client, Target::Write(mistake, sent), &format!("write={index}"), shared).await
     };
     futures::join!(writing, undoing).0?;
     shared.history().reached.note(Event::ContestedUndo);
@@ -113,7 +115,7 @@ fn is_quiet(operations: &Operations, indexes: Range<Index>) -> bool {
 fn mistake(operations: &Operations, random: &mut Random) -> Option<(OpId, String)> {
     let is_mistake = |op: &&OpId| match &operations.by_id[op].work {
         Work::Execute { statements, .. } | Work::Stream { statements, .. } => generated::is_write(statements),
-        work => matches!(work, Work::Undo(Target::Write(_))),
+        work => matches!(work, Work::Undo(Target::Write(..))),
     };
     let back = random.one_of([1, 1, 3, 10]);
     let op = *operations.by_index.values().flatten().rev().filter(is_mistake).nth(random.below(back) as usize)?;
@@ -130,7 +132,7 @@ fn mistake(operations: &Operations, random: &mut Random) -> Option<(OpId, String
 /// Sends an undo request, and records its outcome. Returns its index if it has written something and is complete.
 async fn restore(client: &mut Client, target: Target, parameters: &str, shared: &Shared) -> Option<Index> {
     let event = match target {
-        Target::Write(_) => Event::WriteUndone,
+        Target::Write(..) => Event::WriteUndone,
         Target::Table(..) => Event::TableUndone,
         Target::Database(_) => Event::DatabaseUndone,
     };

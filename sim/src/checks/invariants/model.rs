@@ -155,7 +155,7 @@ impl<'a> Model<'a> {
         }
         for op in ops {
             let is_wanted =
-                self.restores.iter().any(|(_, target)| matches!(target, Target::Write(wanted) if wanted == op));
+                self.restores.iter().any(|(_, target)| matches!(target, Target::Write(wanted, _) if wanted == op));
             let before = is_wanted.then(|| self.lines()).transpose()?;
             self.execute(&self.operations.by_id[op])
                 .map_err(|why| format!("answers: operation {op} at {index}: {why}"))?;
@@ -243,12 +243,17 @@ impl<'a> Model<'a> {
             let answer = self.operations.by_id[&op].answer.as_ref();
             let states = match target {
                 _ if named.map_or(answer.is_some(), |named| named != op) => None,
-                Target::Write(write) => self.around.get(write).map(|[before, after]| [before, after]),
+                Target::Write(write, _) => self.around.get(write).map(|[before, after]| [before, after]),
                 Target::Table([at, sent], _) => self.at.get(at).zip(self.at.get(sent)).map(<[_; 2]>::from),
                 Target::Database(at) => self.at.get(at).map(|before| [before, now]),
             };
             let Some([before, after]) = states else { continue };
-            match undo::check(target, [before, after, now, result], answer.map(|answer| &answer.results[0])) {
+            let check = |after| undo::check(target, [before, after, now, result], answer.map(|it| &it.results[0]));
+            let as_planned = match target {
+                Target::Write(_, sent) => self.at.get(sent).map(|sent| undo::as_planned([before, after, sent, now])),
+                _ => None,
+            };
+            match check(after).or_else(|wrong| as_planned.iter().find_map(|after| check(after).ok()).ok_or(wrong)) {
                 Ok(()) => return Ok((op, target)),
                 Err(wrong) => why = format!("undo: operation {op} at {index}, of {target:?}: {wrong}"),
             }

@@ -38,7 +38,7 @@ pub fn check(target: &Target, [before, after, now, result]: [&Lines; 4], answer:
                 Ok(())
             }
         }
-        Target::Write(_) => {
+        Target::Write(..) => {
             // Ignore tables that were dropped or altered after the write: their lines don't show what the undo should
             // do to them.
             let altered = after.only(&["schema"]).step_to(&now.only(&["schema"]));
@@ -54,6 +54,16 @@ pub fn check(target: &Target, [before, after, now, result]: [&Lines; 4], answer:
             if is_untouched { same(generated(before), generated(result), "nothing was in its way") } else { Ok(()) }
         }
     }
+}
+
+/// Returns `after` as it looks to an undo that was planned in the state `sent`, in which its request began.
+///
+/// A row that was already back in that state gives the plan nothing to do. If a concurrent write then changes the row
+/// again, that is a later write, which the undo keeps. If the undo was planned after that write, it can't tell the
+/// write from the mistake, and reverts the row. Both outcomes are right.
+pub fn as_planned([before, after, sent, now]: [&Lines; 4]) -> Lines {
+    let is_rewritten = |line: &str| sent.count(line) == before.count(line) && now.count(line) != sent.count(line);
+    after.iter().chain(after.step_to(before).iter().filter(|(line, _)| is_rewritten(line))).collect()
 }
 
 /// Returns the search results that a document of the undone write has in common with a later document under the same
@@ -96,16 +106,29 @@ mod tests {
         let after = rows("");
         let now = rows("c");
         let complete = json!({"complete": true});
-        let check = |result, answer| check(&Target::Write(1), [&before, &after, &now, &rows(result)], answer);
+        let check = |result, answer| check(&Target::Write(1, 0), [&before, &after, &now, &rows(result)], answer);
         assert!(check("abc", Some(&complete)).is_ok() && check("ac", None).is_ok());
         assert!(check("ac", Some(&complete)).is_err() && check("ab", None).is_err() && check("aabc", None).is_err());
+    }
+
+    #[test]
+    fn a_row_may_stay_deleted_only_if_it_was_back_when_the_undo_began() {
+        let rows =
+            |values: &str| values.chars().map(|value| (format!("row|ops|{value}@{value}"), 1)).collect::<Lines>();
+        let (before, gone) = (rows("ab"), rows(""));
+        let check = |sent, result| {
+            let after = as_planned([&before, &gone, &rows(sent), &gone]);
+            check(&Target::Write(1, 0), [&before, &after, &gone, &rows(result)], Some(&json!({"complete": true})))
+        };
+        assert_eq!(check("a", "b"), Ok(()));
+        assert!(check("", "b").is_err() && check("a", "").is_err());
     }
 
     #[test]
     fn a_row_is_merged_although_a_later_write_has_copied_it() {
         let rows = |rows: &[&str]| rows.iter().map(|row| (format!("row|t|{row}"), 1)).collect::<Lines>();
         let [before, after, now] = [rows(&["4|a@1"]), rows(&["3|a@1"]), rows(&["3|b@1", "3|a@2"])];
-        let check = |result| check(&Target::Write(1), [&before, &after, &now, &rows(result)], None);
+        let check = |result| check(&Target::Write(1, 0), [&before, &after, &now, &rows(result)], None);
         assert_eq!(check(&["4|b@1", "3|a@2"]), Ok(()));
         assert!(check(&["4|a@1", "3|a@2"]).is_err() && check(&["4|b@1"]).is_err());
     }
@@ -115,7 +138,7 @@ mod tests {
         let row = |values: &str| [(format!("row|t|7|{values}@7"), 1)].into_iter().collect::<Lines>();
         let complete = json!({"complete": true});
         let check = |now, result, answer| {
-            check(&Target::Write(1), [&row("a|a|a"), &row("b|b|a"), &row(now), &row(result)], answer)
+            check(&Target::Write(1, 0), [&row("a|a|a"), &row("b|b|a"), &row(now), &row(result)], answer)
         };
         assert!(check("b|b|c", "a|a|c", Some(&complete)).is_ok() && check("b|c|a", "a|c|a", None).is_ok());
         assert!(check("b|b|c", "a|a|a", None).is_err() && check("b|b|c", "b|b|c", Some(&complete)).is_err());
@@ -128,8 +151,8 @@ mod tests {
         let [before, after, now, merged, overwritten] =
             [("1|a", "1|b"), ("1|x", "1|x"), ("1|x", "2|x"), ("1|a", "2|b"), ("1|a", "1|b")]
                 .map(|(one, two)| Lines::from_iter(rows(one, two)));
-        assert_eq!(check(&Target::Write(1), [&before, &after, &now, &merged], None), Ok(()));
-        assert!(check(&Target::Write(1), [&before, &after, &now, &overwritten], None).is_err());
+        assert_eq!(check(&Target::Write(1, 0), [&before, &after, &now, &merged], None), Ok(()));
+        assert!(check(&Target::Write(1, 0), [&before, &after, &now, &overwritten], None).is_err());
     }
 
     /// The undo has kept the first row. Its values would also fit the merge of the second one.
@@ -138,7 +161,7 @@ mod tests {
         let rows = |one: &str, two: &str| [format!("row|t|{one}@1"), format!("row|t|{two}@2")].map(|row| (row, 1));
         let states = [("1|a|p", "1|b|q"), ("1|x|p", "1|x|q"), ("2|x|p", "2|x|q"), ("2|x|p", "2|b|q")]
             .map(|(one, two)| Lines::from_iter(rows(one, two)));
-        assert_eq!(check(&Target::Write(1), states.each_ref(), None), Ok(()));
+        assert_eq!(check(&Target::Write(1, 0), states.each_ref(), None), Ok(()));
     }
 
     /// A later write has changed both rows of a table without rowids. The undone write had changed only the second.
@@ -148,7 +171,7 @@ mod tests {
             |one: &str, two: &str| [format!("row|t|1|{one}|8@0"), format!("row|t|2|{two}|8@0")].map(|row| (row, 1));
         let states = [("k|p", "a|q"), ("k|p", "b|q"), ("k|x", "b|x"), ("k|x", "a|x")]
             .map(|(one, two)| Lines::from_iter(rows(one, two)));
-        assert_eq!(check(&Target::Write(1), states.each_ref(), Some(&json!({"complete": true}))), Ok(()));
+        assert_eq!(check(&Target::Write(1, 0), states.each_ref(), Some(&json!({"complete": true}))), Ok(()));
     }
 
     /// An undo removes no rows unless it can bring back all old rows.
@@ -158,7 +181,7 @@ mod tests {
         let before = rows(&["ops|7|1"]);
         let after = rows(&["t|a"]);
         let partial = json!({"complete": false});
-        let check = |now| check(&Target::Write(1), [&before, &after, &now, &now], Some(&partial));
+        let check = |now| check(&Target::Write(1, 0), [&before, &after, &now, &now], Some(&partial));
         assert!(check(rows(&["ops|7|2", "t|a"])).is_ok() && check(rows(&["ops|8|2", "t|a"])).is_err());
     }
 
@@ -168,7 +191,7 @@ mod tests {
             Lines::from_iter([(format!("row|accounts|{value}@1"), 1), ("found|search|apple|1@0".to_string(), 1)])
         };
         let partial = json!({"complete": false});
-        let check = |now| check(&Target::Write(1), [&Lines::default(), &document("a"), now, now], Some(&partial));
+        let check = |now| check(&Target::Write(1, 0), [&Lines::default(), &document("a"), now, now], Some(&partial));
         let (changed, same) = (document("b"), document("a"));
         assert_eq!(check(&changed), Ok(()));
         assert!(check(&same).is_err());
@@ -184,7 +207,7 @@ mod tests {
                 rows.chain([("keyed|t|@0".into(), keyed)]).collect()
             };
             let states = [&state(&["a@1"]), &state(&["b@1"]), &state(&["c@1"]), &state(&["c@1", "a@2"])];
-            check(&Target::Write(1), states, Some(&complete))
+            check(&Target::Write(1, 0), states, Some(&complete))
         };
         assert_eq!(check(1), Ok(()));
         assert!(check(0).is_err_and(|why| why.contains("a value was changed again")));
@@ -195,7 +218,7 @@ mod tests {
         let found = |words: &[&str]| words.iter().map(|word| (format!("found|t|{word}|2@0"), 1)).collect::<Lines>();
         let (after, later) = (found(&["apple", "cherry"]), found(&["apple", "running"]));
         let complete = json!({"complete": true});
-        let check = |now, result| check(&Target::Write(1), [&found(&[]), &after, now, result], Some(&complete));
+        let check = |now, result| check(&Target::Write(1, 0), [&found(&[]), &after, now, result], Some(&complete));
         assert_eq!(check(&later, &later), Ok(()));
         assert!(check(&after, &after).is_err() && check(&later, &after).is_err());
     }
@@ -203,7 +226,8 @@ mod tests {
     #[test]
     fn an_undo_may_only_orphan_the_rows_that_the_write_has_given_a_parent() {
         let orphans = |count| [("orphans|t|NULL|0@0".to_string(), count)].into_iter().collect::<Lines>();
-        let check = |result| check(&Target::Write(1), [&orphans(3), &orphans(1), &orphans(2), &orphans(result)], None);
+        let check =
+            |result| check(&Target::Write(1, 0), [&orphans(3), &orphans(1), &orphans(2), &orphans(result)], None);
         assert!(check(4).is_ok() && check(5).is_err());
     }
 
@@ -212,6 +236,6 @@ mod tests {
         let rows = |rows: &[&str]| rows.iter().map(|row| (format!("row|t|{row}"), 1)).collect::<Lines>();
         let now = rows(&["7|old@1", "7|another@2"]);
         let states = [&rows(&["7|old@1"]), &rows(&["7|wrong@1"]), &now, &now];
-        assert_eq!(check(&Target::Write(1), states, Some(&json!({"complete": true}))), Ok(()));
+        assert_eq!(check(&Target::Write(1, 0), states, Some(&json!({"complete": true}))), Ok(()));
     }
 }
