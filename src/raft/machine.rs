@@ -674,6 +674,7 @@ impl Machine {
         let over = self.passed_over.as_ref();
         observed.required_fingerprint.clone_from(over.map_or(&self.applied.fingerprint, |over| &over.required));
         observed.chosen_instance = over.map_or(String::new(), |over| over.chosen.clone());
+        observed.lacks_recovered_file = over.is_some_and(|over| over.lacks_file);
         observed.format_version = self.applied.format_version;
         observed.statement_bytes = self.applied.statement_bytes;
         observed.timeline.clone_from(&self.applied.timeline);

@@ -42,6 +42,8 @@ pub struct Observed {
     /// Name of the data directory of the node that `Recompute` has chosen to apply the skipped entries; empty if no
     /// node was chosen.
     pub chosen_instance: String,
+    /// Whether this node skips entries because it has missed the file of a recovery.
+    pub lacks_recovered_file: bool,
     /// The cluster's format version.
     pub format_version: u32,
     /// See [`Applied::statement_bytes`](super::applied::Applied::statement_bytes).

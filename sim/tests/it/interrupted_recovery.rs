@@ -3,7 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
-use rqlite::world::Disk;
+use hyper::Method;
+use rqlite::world::{Disk, Event};
 use serde_json::json;
 use sim::world::disk::{Counted, Error, Failure, PowerFailure};
 use tokio::time::sleep;
@@ -115,5 +116,56 @@ fn nothing_is_committed_while_most_voters_lack_the_space() {
         }
         nodes.iter().for_each(|node| node.disk.set_capacity(None));
         futures::future::join_all(nodes.iter_mut().map(expect_rows)).await;
+    });
+}
+
+/// Lets one voter miss the recovered file, and leaves it no room for the database. Returns that voter last.
+async fn begin_with_a_waiting_voter(scene: &Scene) -> [Node; 3] {
+    let [mut leader, holder, mut waiting] = begin(scene).await;
+    waiting.disk.set_capacity(Some(waiting.disk.used() + (30 << 20)));
+    expect_rows(&mut leader).await;
+    waiting
+        .wait_for("the wait for the database", async |client| {
+            let answer = client.get("/readyz", script::CALL_TIMEOUT).await.ok()?;
+            answer.text().contains("waiting for the leader's database").then_some(())
+        })
+        .await;
+    [leader, holder, waiting]
+}
+
+async fn remove(leader: &mut Node, id: &str) -> Result<(), String> {
+    leader.call(Method::DELETE, "/remove", &json!({"id": id}).to_string()).await.map(drop)
+}
+
+#[test]
+fn the_last_voter_with_the_database_is_removed_only_after_it_has_passed_it_on() {
+    script::with_store("0..1", async |scene: Scene| {
+        let [mut leader, holder, mut waiting] = begin_with_a_waiting_voter(&scene).await;
+        let id = leader.name().to_string();
+        remove(&mut leader, holder.name()).await.unwrap();
+        let refusal = remove(&mut leader, &id).await.unwrap_err();
+        assert!(refusal.contains("which the other voters are still waiting for"), "{refusal}");
+
+        waiting.disk.set_capacity(None);
+        expect_rows(&mut waiting).await;
+        leader.write().await;
+        remove(&mut leader, &id).await.unwrap();
+        waiting.wait_for_rows(&leader.rows).await;
+    });
+}
+
+/// The waiting voter is all that is left of the cluster. No SQLite can compute its database from the log.
+#[test]
+fn a_leader_without_the_file_does_not_try_to_recompute_it() {
+    script::with_store("0..1", async |scene: Scene| {
+        let [leader, holder, mut waiting] = begin_with_a_waiting_voter(&scene).await;
+        holder.kill().await;
+        leader.kill().await;
+        script::give_peers(&[&waiting]).await;
+        waiting.disk.set_capacity(None);
+        waiting.start().await;
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(waiting.status("store.raft.state").await, "Leader");
+        assert_eq!(waiting.count(Event::SqliteUpgradeEntriesRecomputed), 0);
     });
 }

@@ -48,6 +48,8 @@ pub(crate) struct PassedOver {
     pub chosen: String,
     /// Whether this node's data is wrong.
     is_distrusted: bool,
+    /// Whether this node has stopped at a recovery whose file it has missed. No SQLite can compute that file.
+    pub lacks_file: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,6 +70,7 @@ impl PassedOver {
             required: applied.fingerprint.clone(),
             chosen: String::new(),
             is_distrusted,
+            lacks_file: false,
         }
     }
 }
@@ -96,14 +99,21 @@ impl Machine {
         if !is_over {
             return None;
         }
+        let is_restore = || matches!(kind(first), Some(Kind::Restore(_)));
         match &mut self.passed_over {
             // While catching up, this node has reached another switch of the cluster's SQLite, and has to wait for a
             // database again.
-            Some(passed_over) if passed_over.phase == Phase::Applying => passed_over.phase = Phase::Waiting,
+            Some(passed_over) if passed_over.phase == Phase::Applying => {
+                passed_over.phase = Phase::Waiting;
+                passed_over.lacks_file = is_restore();
+            }
             Some(_) => {}
             none => {
                 let is_distrusted = matches!(kind(first), Some(Kind::Distrust(_)));
-                *none = Some(PassedOver::new(last, &self.applied, is_distrusted));
+                *none = Some(PassedOver {
+                    lacks_file: is_restore(),
+                    ..PassedOver::new(last, &self.applied, is_distrusted)
+                });
                 if is_distrusted {
                     self.world.chaos.note(Event::AttestationFoundWrongData);
                     tracing::error!(
@@ -111,7 +121,7 @@ impl Machine {
                          its requests until it has taken over the database of another node",
                         first.log_id.index
                     );
-                } else if matches!(kind(first), Some(Kind::Restore(_))) {
+                } else if is_restore() {
                     // What is left of earlier attempts would take the space that the database needs.
                     AttemptFiles::all(&self.world.disk, &self.paths).remove();
                     tracing::info!("this node has missed the recovered database, and waits for that of the leader");

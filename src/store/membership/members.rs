@@ -47,6 +47,8 @@ pub enum Error {
     DuplicateAddress(String),
     #[error("need at least one voter in configuration: {{[]}}")]
     NoVoter,
+    #[error("node {0} has the database, which the other voters are still waiting for: remove it once they are ready")]
+    OnlyCopy(String),
     #[error("node not found in cluster")]
     NodeNotFound,
     /// There is no other node that could lead.

@@ -225,6 +225,17 @@ impl SqliteUpgrade {
             }
             // Recomputing doesn't help with a corrupt database. `Damage` tells the operator what does.
             Some(Action::Recompute) if self.damage.is_damaged() => return Ok(()),
+            // The log doesn't have that file. Choosing this node would also discard the databases of nodes that return.
+            Some(Action::Recompute) if self.observed.lock().lacks_recovered_file => {
+                if !std::mem::replace(has_logged, true) {
+                    tracing::error!(
+                        "no voter has the database that this cluster was recovered with. If another node has it, \
+                         recover the cluster from that node with peers.json. Otherwise empty all data directories, and \
+                         start the nodes again with their backup"
+                    );
+                }
+                return Ok(());
+            }
             // Writes that need the functions of an extension would fail without it, although clients were told that
             // they succeeded.
             Some(Action::Recompute) if self.has_other_extensions() => {

@@ -155,9 +155,33 @@ impl Members {
 
     /// Removes the node `id` from the cluster. Does nothing if the node isn't a member.
     pub async fn remove(self: &Arc<Self>, id: &str, timeout: Duration) -> Result<(), Error> {
+        if self.raft.is_leader() && self.has_only_copy(id) {
+            return Err(Error::OnlyCopy(id.into()));
+        }
         let members = self.clone();
         let id = NodeId::from(id);
         run_to_completion(async move { members.remove_member(&id, timeout).await }).await
+    }
+
+    /// Whether the member `id` has the database, while no other voter is known to have it, and one is waiting for it.
+    ///
+    /// A voter with another SQLite doesn't count as waiting. It may never get the database, and can
+    /// [recompute](crate::membership::sqlite_upgrade) it instead.
+    fn has_only_copy(&self, id: &str) -> bool {
+        let (is_waiting, required) = {
+            let observed = self.observed.lock();
+            (!observed.database.is_current(), observed.required_fingerprint.clone())
+        };
+        let is_waiting = |id: &str| {
+            if id == self.id() { Some(is_waiting) } else { self.raft.network.reports.of(id).map(|it| it.is_waiting) }
+        };
+        let can_receive = |id: &str| self.introduction(id).is_some_and(|hello| hello.fingerprint == required);
+        let members = self.list();
+        let voters = || members.iter().filter(|member| member.is_voter && member.id != id).map(|member| &*member.id);
+        members.iter().any(|member| member.id == id)
+            && is_waiting(id) == Some(false)
+            && voters().all(|voter| is_waiting(voter) != Some(false))
+            && voters().any(|voter| is_waiting(voter) == Some(true) && can_receive(voter))
     }
 
     async fn remove_member(&self, id: &NodeId, timeout: Duration) -> Result<(), Error> {
