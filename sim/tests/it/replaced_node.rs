@@ -42,3 +42,15 @@ fn a_replaced_first_node_does_not_lead_while_it_catches_up() {
         first.wait_for_values(&[1, 2]).await;
     });
 }
+
+/// The node knows each of the others only by the address that now belongs to the other one.
+#[test]
+fn a_recovery_is_refused_although_the_running_nodes_have_exchanged_their_addresses() {
+    script::machines(NODES, async |mut nodes| {
+        script::form(&mut nodes).await;
+        let [first, second, third] = nodes;
+        third.kill().await;
+        first.swap_addresses(&second).await;
+        third.expect_refused_recovery().await;
+    });
+}

@@ -137,14 +137,17 @@ pub(crate) async fn check_cluster_is_down(
     }
     let ours = client.identity().hello();
     let others: Vec<_> = members.nodes().filter(|(id, _)| id.as_str() != ours.node_id).collect();
-    let asked = others.iter().map(|&(id, node)| async {
-        let theirs = client.probe(&node.raft_addr).await?;
-        (theirs.node_id == id.as_str() && is_of_cluster(&ours, &theirs)).then(|| id.clone())
+    // Members may have exchanged their addresses since this node last heard of them, so it counts whoever answers.
+    let member = |name: &str| others.iter().map(|(id, _)| *id).find(|id| id.as_str() == name);
+    let asked = others.iter().map(|(_, node)| async {
+        let theirs = client.probe(&node.raft_addr).await.filter(|theirs| is_of_cluster(&ours, theirs))?;
+        Some((member(&theirs.node_id)?, node.raft_addr.as_str()))
     });
-    let running: BTreeSet<NodeId> = join_all(asked).await.into_iter().flatten().collect();
-    let has_majority = |voters: &BTreeSet<NodeId>| voters.intersection(&running).count() > voters.len() / 2;
+    let running: BTreeMap<&NodeId, &str> = join_all(asked).await.into_iter().flatten().collect();
+    let has_majority =
+        |voters: &BTreeSet<NodeId>| voters.iter().filter(|id| running.contains_key(id)).count() > voters.len() / 2;
     if !running.is_empty() && members.get_joint_config().iter().all(has_majority) {
-        let running: Vec<&str> = running.iter().map(NodeId::as_str).collect();
+        let running: Vec<&str> = running.keys().map(|id| id.as_str()).collect();
         return Err(Error::Refused(format!(
             "the other nodes of the cluster are running ({}): remove {} to start this node as one of them, or stop all \
              nodes before you recover them",
@@ -156,9 +159,11 @@ pub(crate) async fn check_cluster_is_down(
     // A surviving node may have taken over the address of a lost node.
     let is_reused = |address: &str| address == ours.raft_addr || listed.iter().any(|peer| peer.address == address);
     let is_left_out = |id: &NodeId| listed.iter().all(|peer| peer.id != id.as_str());
-    let left_out = others.into_iter().filter(|(id, node)| is_left_out(id) && !is_reused(&node.raft_addr));
-    let asked = left_out.map(|(id, node)| has_data(client, id, &node.raft_addr));
-    match join_all(asked).await.into_iter().flatten().next() {
+    let left_out = others.iter().filter(|(id, node)| is_left_out(id) && !is_reused(&node.raft_addr));
+    let asked = left_out.map(|(id, node)| async {
+        Some((member(&who_has_data(client, id, &node.raft_addr).await?)?, node.raft_addr.as_str()))
+    });
+    match join_all(asked).await.into_iter().flatten().chain(running).find(|(id, _)| is_left_out(id)) {
         None => Ok(()),
         Some((id, address)) => Err(Error::Refused(format!(
             "node {id} is running at {address}, but {} leaves it out, so there could be two clusters: name all nodes that \
@@ -169,23 +174,22 @@ pub(crate) async fn check_cluster_is_down(
     }
 }
 
-/// Returns the id and the address of a member if it is running with data of this cluster, even if it has been recovered
-/// meanwhile. All nodes may start at the same moment, and may not answer yet. A member whose port is open therefore
-/// counts as running, unless it reports in time that it has other data, or none.
-async fn has_data(client: &peer::Client, id: &NodeId, address: &str) -> Option<(String, String)> {
+/// Returns the id of the node that runs at the `address` of the member `id`, if it has data of this cluster, even if it
+/// has been recovered meanwhile. All nodes may start at the same moment, and may not answer yet. If the port is open,
+/// that member therefore counts as running, unless an answer in time says otherwise.
+async fn who_has_data(client: &peer::Client, id: &NodeId, address: &str) -> Option<String> {
     let began = Instant::now();
     let ours = client.identity().hello();
     loop {
         if let Some(theirs) = client.probe(address).await {
             let is_same = ours.cluster_id.is_empty() || theirs.cluster_id == ours.cluster_id;
-            let has_data = theirs.node_id == id.as_str() && !theirs.cluster_id.is_empty() && is_same;
-            return has_data.then(|| (id.to_string(), address.to_string()));
+            return (!theirs.cluster_id.is_empty() && is_same).then_some(theirs.node_id);
         }
         if !client.is_listening(address).await {
             return None;
         }
         if began.elapsed() >= START_TIMEOUT {
-            return Some((id.to_string(), address.to_string()));
+            return Some(id.to_string());
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -76,6 +76,15 @@ impl Node {
         self.start().await;
     }
 
+    /// Restarts this node and the `other` one, each with the Raft address of the other.
+    pub async fn swap_addresses(&self, other: &Self) {
+        self.kill().await;
+        other.kill().await;
+        self.shared.swap_addresses(self.name(), other.name());
+        self.start().await;
+        other.start().await;
+    }
+
     /// Starts the node, and tells it to join the cluster of `member`.
     pub async fn join(&self, member: &Self) {
         let join = format!("-join={}", member.raft_addr()).leak();
