@@ -25,6 +25,10 @@ const DISK_ADVANTAGE_MIN: u32 = 4;
 /// Source: `docs/reference/clusters.md#choosing-rafts-timeouts`.
 const ROUND_TRIP_MAX: Duration = Duration::from_millis(700);
 
+/// The longest fsync that counts as fast, whatever the timeouts. Raised timeouts don't make clients more patient, and at
+/// this speed a checkpoint holds up their writes for four seconds.
+const FAST_SYNC_MAX: Duration = Duration::from_millis(500);
+
 /// What a node's database is good for, from worst to best.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Database {
@@ -42,7 +46,7 @@ pub(crate) enum Disk {
     Hung,
     /// Its node would hardly get through an election.
     VerySlow,
-    /// The eight fsyncs of a checkpoint hold up all writes for two heartbeat timeouts.
+    /// The eight fsyncs of a checkpoint hold up all writes for two heartbeat timeouts, or for four seconds.
     Slow,
     Fast,
 }
@@ -52,7 +56,7 @@ impl Disk {
         match sync_time {
             time if time >= 5 * heartbeat_timeout => Self::Hung,
             time if time >= heartbeat_timeout => Self::VerySlow,
-            time if time >= heartbeat_timeout / 4 => Self::Slow,
+            time if time >= FAST_SYNC_MAX.min(heartbeat_timeout / 4) => Self::Slow,
             _ => Self::Fast,
         }
     }

@@ -93,3 +93,10 @@ fn candidate(id: &str, faults: &str) -> Candidate {
         applied: has("ahead").into(),
     }
 }
+
+#[test]
+fn raised_timeouts_do_not_make_a_slow_disk_fast() {
+    let disk = |sync_ms, timeout_secs| Disk::of(Duration::from_millis(sync_ms), Duration::from_secs(timeout_secs));
+    assert_eq!([disk(200, 1), disk(300, 1)], [Disk::Fast, Disk::Slow]);
+    assert_eq!([disk(300, 3), disk(700, 3), disk(700, 30)], [Disk::Fast, Disk::Slow, Disk::Slow]);
+}
