@@ -18,8 +18,10 @@ mod attempt;
 mod batch;
 mod capture;
 mod check;
+mod checkpoints;
 mod command;
 mod passed_over;
+mod replacement;
 mod request_file;
 mod standby;
 mod steps;
@@ -28,7 +30,6 @@ pub mod transaction;
 #[cfg(test)]
 mod fixture;
 
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -38,13 +39,14 @@ use super::applied::Applied;
 use super::attestation::{Attestation, IndexedDigest};
 use super::convert;
 use super::load::{Load, Spool, StageError};
-use super::observed::{DatabaseCondition, Observed};
+use super::observed::Observed;
 use super::outcomes::Outcomes;
 pub use super::response::{Refusal, Response};
 use super::types::LogId;
 use abandoned::Abandoned;
 pub use attempt::{Attempt, Suspect};
 use batch::RolledBack;
+pub use checkpoints::{Checkpoint, DiskSpace, Pinned};
 use passed_over::PassedOver;
 use request_file::RequestFile;
 use rqlite_base::metrics::Metrics;
@@ -52,62 +54,20 @@ use rqlite_base::sql::dump::TextEncoding;
 use rqlite_base::world::{Event, Look, Origin, UnixTime, World};
 use rqlite_db::SqlError;
 use rqlite_db::capture::Capture;
-use rqlite_db::changes;
-use rqlite_db::checkpoint::{Background, Outcome};
 use rqlite_db::current::CurrentDatabase;
-use rqlite_db::database::{Condition, Database, Fault, OpenError, Paths, Replacement};
+use rqlite_db::database::{Condition, Database, Fault, OpenError, Paths};
 use rqlite_db::fingerprint;
 use rqlite_db::image::Image;
 use rqlite_db::page_set::PageSet;
 use rqlite_db::past::{Point, RecentPast};
-use rqlite_db::pin::{FilePin, Pins};
+use rqlite_db::pin::Pins;
 use rqlite_db::rules::Rules;
 use rqlite_db::value::StatementResult;
 use rqlite_peer::Cluster;
 pub use steps::{Progress, Step};
 
-/// Outcome of a checkpoint.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Checkpoint {
-    /// The main file holds the state at this index; `None` if nothing was applied yet.
-    Clean(Option<u64>),
-    /// Readers of an older state block the checkpoint.
-    Busy,
-
-    /// Another checkpoint is running.
-    Running,
-    /// A load is in progress. A checkpoint must not pass the load's first entry, because a restart would then not
-    /// replay the load's earlier chunks (docs/design/hazards.md#h13).
-    LoadOpen,
-    /// The database is damaged, and this node has abandoned it.
-    Damaged,
-}
-
-/// Whether the disk has space for the next entries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiskSpace {
-    Enough,
-    /// A checkpoint should come soon.
-    CheckpointDue,
-    /// No more entries may be applied until a checkpoint has freed space, but the checkpoint is blocked.
-    None,
-}
-
-/// From this WAL size on, the free disk space is checked after each batch of entries.
-const SPACE_CHECK_WAL_BYTES: u64 = 8 << 20;
-
 /// Limit on the bytes of recorded changes, unless the operator sets another one.
 const CHANGES_MAX: u64 = 1 << 30;
-
-/// From this WAL size on, a checkpoint is made without waiting for the interval.
-const CHECKPOINT_WAL_BYTES: u64 = 64 << 20;
-
-/// A pin on the main file, which holds the state at `index`.
-pub struct Pinned {
-    pub pin: Arc<FilePin>,
-    /// `None` if nothing was applied yet.
-    pub index: Option<u64>,
-}
 
 /// Why the machine can't start.
 #[derive(Debug, thiserror::Error)]
@@ -441,166 +401,9 @@ impl Machine {
         self.load = None;
     }
 
-    /// Number of frames in the WAL that the next checkpoint has to copy.
-    pub fn wal_frames(&self) -> Result<u64, Fault> {
-        if self.abandoned.is_some() {
-            return Ok(0);
-        }
-        let frames = self.database.frames()?;
-        Ok(frames.log - frames.checkpointed)
-    }
-
     /// Returns the applied state without making a checkpoint. `checkpointed` is the newest state in the recent past.
     pub fn present(&self, checkpointed: Option<Arc<dyn Image>>) -> Result<Arc<dyn Image>, SqlError> {
         self.database.present(checkpointed)
-    }
-
-    /// Makes durable what the node has recorded about its entries outside of the database. This must precede a
-    /// checkpoint, because a restart doesn't apply the entries before the checkpoint again.
-    fn sync_records(&mut self) -> Result<(), Fault> {
-        if let Some(file) = &mut self.request_file {
-            let unsaved = file.unsaved(&self.outcomes.lock());
-            // A full disk must not prevent the checkpoint, which is what frees space.
-            if let Err(error) = file.save(&*self.world.disk, &unsaved) {
-                let path = self.paths.requests();
-                tracing::warn!("cannot write {}, trying again with the next checkpoint: {error}", path.display());
-            }
-        }
-        self.sync_changes()
-    }
-
-    /// Makes a checkpoint: copies the WAL into the main file, which then holds the applied state.
-    pub fn checkpoint(&mut self) -> Result<Checkpoint, Fault> {
-        self.unless_damaged(Checkpoint::Damaged, |machine| {
-            if machine.load.is_some() {
-                return Ok(Checkpoint::LoadOpen);
-            }
-            machine.sync_records()?;
-            let outcome = machine.database.checkpoint(&machine.applied.encode())?;
-            Ok(machine.checkpointed(outcome))
-        })
-    }
-
-    /// Makes a checkpoint if the next entries might need more disk space than is free.
-    pub fn ensure_disk_space(&mut self) -> Result<DiskSpace, Fault> {
-        if self.wal_bytes < SPACE_CHECK_WAL_BYTES || self.abandoned.is_some() {
-            return Ok(DiskSpace::Enough);
-        }
-        // If the free space isn't known, entries are applied until a write fails.
-        let free = self.world.disk.free_space(&self.paths.directory()).unwrap_or(u64::MAX);
-        // The checkpoint itself takes space too: the main file grows by the new pages in the WAL before the WAL is
-        // emptied.
-        let need = self.growth_bytes.saturating_add(self.wal_bytes);
-        // Keep applying during a load. No checkpoint is possible until the load ends, and the next entries may be the
-        // ones that end it.
-        if free < need
-            && self.load.is_none()
-            && !matches!(self.checkpoint()?, Checkpoint::Clean(_) | Checkpoint::Damaged)
-        {
-            return Ok(DiskSpace::None);
-        }
-        Ok(if self.wal_bytes < CHECKPOINT_WAL_BYTES { DiskSpace::Enough } else { DiskSpace::CheckpointDue })
-    }
-
-    /// Begins a background checkpoint. This is the first of the checkpoint's two pauses of the writer; see
-    /// [`Database::begin_background`].
-    pub fn begin_background(&mut self) -> Result<Option<Background>, Fault> {
-        self.unless_damaged(None, |machine| {
-            if machine.load.is_some() {
-                return Ok(None);
-            }
-            machine.sync_records()?;
-            machine.database.begin_background(&machine.applied.encode())
-        })
-    }
-
-    /// Ends a background checkpoint. This is the second of the checkpoint's two pauses of the writer. Afterwards the
-    /// main file holds everything that has been applied.
-    pub fn end_background(&mut self, background: Background) -> Result<Checkpoint, Fault> {
-        self.unless_damaged(Checkpoint::Damaged, |machine| {
-            if machine.load.is_some() {
-                return Ok(Checkpoint::LoadOpen);
-            }
-            machine.sync_records()?;
-            let outcome = machine.database.end_background(background, &machine.applied.encode())?;
-            Ok(machine.checkpointed(outcome))
-        })
-    }
-
-    /// Makes a checkpoint and pins the main file. Both happen in one job of the lane. Otherwise another checkpoint
-    /// could run in between, and the returned index would be wrong (docs/design/hazards.md#h21).
-    pub fn pin(&mut self) -> Result<Result<Pinned, Checkpoint>, Fault> {
-        self.unless_damaged(Err(Checkpoint::Damaged), |machine| match machine.checkpoint()? {
-            Checkpoint::Clean(index) => Ok(Ok(Pinned { pin: machine.database.pin()?, index })),
-
-            other => Ok(Err(other)),
-        })
-    }
-
-    /// Pins the state of the last checkpoint, to send it to another node. Returns `None` while the next checkpoint is
-    /// being made, or if the database is damaged. Pinning also works during a load, and then yields a state from before
-    /// the load.
-    pub fn pin_last_checkpoint(&mut self) -> Result<Option<(Arc<FilePin>, Applied)>, Fault> {
-        self.unless_damaged(None, |machine| {
-            if !machine.database.is_clean() || machine.database.damage().is_damaged() {
-                return Ok(None);
-            }
-            machine.assert_checkpoint_is_stored();
-            Ok(Some((machine.database.pin()?, machine.last_checkpoint.clone())))
-        })
-    }
-
-    /// Replaces the database with the snapshot at `staged`, which [`rqlite_db::check::prepare`] has prepared.
-    /// `applied` is the snapshot's replicated state, and `changes` are the recorded row changes that this node lacks.
-    ///
-    /// A load that is in progress on this node is dropped. The sender makes no checkpoint during a load, so that load
-    /// must have ended before the snapshot's index.
-    pub fn install(&mut self, staged: &Path, changes: Option<&Path>, applied: Applied) -> Result<(), Fault> {
-        self.install_files(staged, changes, applied)?;
-        // Raft continues with the entries after the snapshot, so there are no skipped entries to catch up on.
-        self.passed_over = None;
-        self.observe(None);
-        Ok(())
-    }
-
-    fn install_files(&mut self, staged: &Path, changes: Option<&Path>, mut applied: Applied) -> Result<(), Fault> {
-        self.unless_faulted(|machine| {
-            assert!(machine.is_newer(&applied), "an older snapshot was installed");
-            let index = applied.last_applied.map_or(0, |id| id.index);
-            // Keep the later entries that an operator has told this node to skip, which the snapshot may not list.
-            let later = machine.applied.skipped.iter().filter(|skipped| **skipped > index);
-            applied.skipped.extend(later);
-            applied.skipped.sort_unstable();
-            applied.skipped.dedup();
-            // The queue of recorded changes now continues after a gap, or with different files, so it is closed and
-            // opened again.
-            machine.sync_changes()?;
-            machine.close_changes();
-            if let Some(changes) = changes {
-                let adopted = changes::adopt(&machine.world.disk, machine.paths.changes(), changes);
-                adopted.map_err(Fault::io("cannot take over the recorded changes"))?;
-            }
-            let is_repair =
-                machine.condition() == DatabaseCondition::Distrusted || machine.database.damage().is_damaged();
-            machine
-                .replace(staged, applied, if is_repair { Replacement::Repair } else { Replacement::Snapshot })
-                .map_err(|fault| Fault(format!("cannot install the snapshot at index {index}: {}", fault.0)))?;
-            machine.load = None;
-            machine.restart_attestation();
-            machine.metrics.store.num_restores.increment();
-            machine.show_to_simulation(index, Origin::Restored);
-            machine.world.chaos.note(Event::SnapshotInstalled);
-            Ok(())
-        })
-    }
-
-    /// Whether a database with the state `applied` is ahead of this node's database. To replace a damaged database, the
-    /// same last entry is enough.
-    fn is_newer(&self, applied: &Applied) -> bool {
-        match self.abandoned {
-            Some(abandoned) => applied.last_applied >= abandoned.last,
-            None => applied.last_applied > self.applied.last_applied,
-        }
     }
 
     /// If the database is as empty as a new one, returns the index of the last entry that changed it, or 0 if none did.
@@ -716,20 +519,6 @@ impl Machine {
         result
     }
 
-    fn checkpointed(&mut self, outcome: Outcome) -> Checkpoint {
-        match outcome {
-            Outcome::Clean => {
-                self.wal_bytes = 0;
-                self.last_checkpoint = self.applied.clone();
-                self.assert_checkpoint_is_stored();
-                Checkpoint::Clean(self.last_index())
-            }
-            Outcome::Busy => Checkpoint::Busy,
-
-            Outcome::Running => Checkpoint::Running,
-        }
-    }
-
     fn set_foreign_keys(&mut self, on: bool) {
         self.applied.foreign_keys = on;
         self.current.set_foreign_keys(on);
@@ -754,35 +543,5 @@ impl Machine {
         self.database.writer().set_next_auto_vacuum(self.applied.next_auto_vacuum);
         self.follow_rules()?;
         self.set_capture()
-    }
-
-    /// Makes the prepared file at `staged` the database, and `applied` the replicated state that belongs to it.
-    fn replace(&mut self, staged: &Path, applied: Applied, replacement: Replacement) -> Result<(), Fault> {
-        self.sync_records()?;
-        if applied.changes != self.applied.changes {
-            // The queue is opened again below, at the new number.
-            self.close_changes();
-        }
-        self.database.raise_format_version(applied.format_version)?;
-        self.database.adopt(staged, &applied.encode(), replacement)?;
-        self.abandoned = None;
-        self.attestation.set_needs_database(false);
-        self.applied = applied;
-        self.last_checkpoint = self.applied.clone();
-        self.assert_checkpoint_is_stored();
-        self.wal_bytes = 0;
-        self.follow_applied()?;
-        self.current.set_generation(self.database.generation());
-        self.is_vacuum_unfinished = false;
-        // A database from elsewhere has commands that this node has never applied. An entry is observed with its batch.
-        let last = self.applied.last_applied.filter(|_| replacement != Replacement::Entry);
-        self.observe(last.map(|last| (last, UnixTime::from_millis(self.applied.time_ms))));
-        if replacement == Replacement::Repair {
-            self.database.quarantine_replaced()?;
-            self.observed.lock().repairs += 1;
-        } else if replacement == Replacement::Entry {
-            self.observed.lock().loaded_index = self.last_change();
-        }
-        self.database.remove_replaced(replacement)
     }
 }

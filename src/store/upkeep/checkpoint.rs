@@ -2,7 +2,7 @@
 //!
 //! A checkpoint copies SQLite's WAL into the main file, and fsyncs the file (`src/db/files/checkpoint.rs`). From then
 //! on, a restart needs only the log after the checkpoint. rqlite calls this a snapshot. Backups make checkpoints too,
-//! and so does the writer when disk space is low (`src/raft/machine.rs`).
+//! and so does the writer when disk space is low (`src/raft/machine/checkpoints.rs`).
 //!
 //! Most of the copying happens in the background (`src/raft/machine/steps.rs`). The duration of a checkpoint that
 //! /status and /debug/vars report is therefore not its total time, but the longest time for which it blocked writes.
