@@ -89,14 +89,56 @@ enum Action {
 
     /// No member can apply the log with the SQLite that it was written for, so this node applies it with its own.
     Recompute,
+
+    /// No member can apply the log, and this node can't recompute it either. Only an operator can help.
+    Report(Obstacle),
+}
+
+/// Why a node can't recompute the entries that it has skipped.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Obstacle {
+    /// Its database is corrupt, so the entries have nothing sound to be applied to.
+    Damage,
+    /// It has missed the file of a recovery, which isn't in the log. Choosing this node would also discard the
+    /// databases of nodes that return.
+    RecoveredFile,
+    /// The entries were written for other extensions. Writes that need their functions would fail, although clients
+    /// were told that they succeeded.
+    Extensions,
+}
+
+impl Obstacle {
+    fn log(self) {
+        match self {
+            // `Damage` tells the operator what to do.
+            Self::Damage => {}
+            Self::RecoveredFile => tracing::error!(
+                "no voter has the database that this cluster was recovered with. If another node has it, recover the \
+                 cluster from that node with peers.json. Otherwise empty all data directories, and start the nodes \
+                 again with their backup"
+            ),
+            Self::Extensions => tracing::error!(
+                "no node can apply the log, because it was written with other SQLite extensions; start all nodes with \
+                 the -extensions-path that they had before, and change it once /readyz?sync answers 200"
+            ),
+        }
+    }
+}
+
+/// The state of a leader that lacks the current database.
+#[derive(Clone, Copy)]
+struct Stuck {
+    /// How long it has led without that database.
+    duration: Duration,
+    obstacle: Option<Obstacle>,
 }
 
 /// Decides what a leader whose SQLite fingerprint is `ours` should do. `agreed` is the fingerprint that the end of the
-/// log requires. `stuck` is how long this leader has lacked the current database, or `None` if it has that database.
+/// log requires. `stuck` is `None` if this leader has the current database.
 fn decide(
     ours: &str,
     agreed: &str,
-    stuck: Option<Duration>,
+    stuck: Option<Stuck>,
     voters: &[MemberStatus],
     replicas: &[MemberStatus],
 ) -> Option<Action> {
@@ -111,8 +153,8 @@ fn decide(
         if replicas.iter().any(can_send) && agreed != ours {
             return Some(Action::Require(ours.into()));
         }
-        let is_alone = voters.iter().chain(replicas).all(|other| other.cannot_help(ours, stuck));
-        return is_alone.then_some(Action::Recompute);
+        let is_alone = voters.iter().chain(replicas).all(|other| other.cannot_help(ours, stuck.duration));
+        return is_alone.then_some(stuck.obstacle.map_or(Action::Recompute, Action::Report));
     }
     let mut counts = BTreeMap::from([(ours, 1)]);
     for fingerprint in voters.iter().filter_map(|voter| voter.fingerprint.as_deref()) {
@@ -167,7 +209,7 @@ impl SqliteUpgrade {
         let ours = self.members.identity().fingerprint();
         let (agreed, is_waiting) = self.agreed();
         let (voters, replicas) = self.others();
-        let stuck = is_waiting.then_some(Duration::ZERO);
+        let stuck = is_waiting.then(|| self.stuck(Duration::ZERO));
         let required = match decide(ours, &agreed, stuck, &voters, &replicas) {
             Some(Action::Require(fingerprint)) => fingerprint,
             _ => agreed,
@@ -177,7 +219,7 @@ impl SqliteUpgrade {
 
     async fn watch(&self) {
         let mut stuck_since = None;
-        let mut has_logged = false;
+        let mut reported = None;
         loop {
             let is_leader = self.leadership.is_leader();
             sleep(if is_leader { LEADER_INTERVAL } else { FOLLOWER_INTERVAL }).await;
@@ -191,9 +233,9 @@ impl SqliteUpgrade {
             if is_leader && !self.observed.lock().database.is_current() {
                 stuck_since.get_or_insert_with(Instant::now);
             }
-            let stuck = stuck_since.map(|since| since.elapsed());
-            has_logged &= stuck.is_some();
-            let checked = if is_leader { self.lead(stuck, &mut has_logged).await } else { self.follow().await };
+            let stuck = stuck_since.map(|since| self.stuck(since.elapsed()));
+            reported = reported.filter(|_| stuck.is_some());
+            let checked = if is_leader { self.lead(stuck, &mut reported).await } else { self.follow().await };
             if let Err(error) = checked {
                 tracing::debug!(%error, "the cluster's SQLite can't be changed yet");
             }
@@ -202,8 +244,8 @@ impl SqliteUpgrade {
 
     /// One check on the leader. Switches the cluster to another SQLite if a majority of voters has it, and
     /// sends the database to nodes that lack it.
-    /// `has_logged` says whether the error that needs an operator has already been logged.
-    async fn lead(&self, stuck: Option<Duration>, has_logged: &mut bool) -> Result<(), Error> {
+    /// `reported` is the obstacle that has already been logged.
+    async fn lead(&self, stuck: Option<Stuck>, reported: &mut Option<Obstacle>) -> Result<(), Error> {
         let (agreed, _) = self.agreed();
         if agreed.is_empty() {
             // A new leader proposes the first fingerprint together with the other settings.
@@ -223,27 +265,9 @@ impl SqliteUpgrade {
                 self.archive.wake();
                 return Ok(());
             }
-            // Recomputing doesn't help with a corrupt database. `Damage` tells the operator what does.
-            Some(Action::Recompute) if self.damage.is_damaged() => return Ok(()),
-            // The log doesn't have that file. Choosing this node would also discard the databases of nodes that return.
-            Some(Action::Recompute) if self.observed.lock().lacks_recovered_file => {
-                if !std::mem::replace(has_logged, true) {
-                    tracing::error!(
-                        "no voter has the database that this cluster was recovered with. If another node has it, \
-                         recover the cluster from that node with peers.json. Otherwise empty all data directories, and \
-                         start the nodes again with their backup"
-                    );
-                }
-                return Ok(());
-            }
-            // Writes that need the functions of an extension would fail without it, although clients were told that
-            // they succeeded.
-            Some(Action::Recompute) if self.has_other_extensions() => {
-                if !std::mem::replace(has_logged, true) {
-                    tracing::error!(
-                        "no node can apply the log, because it was written with other SQLite extensions; start all nodes with the \
-                         -extensions-path that they had before, and change it once /readyz?sync answers 200"
-                    );
+            Some(Action::Report(obstacle)) => {
+                if reported.replace(obstacle) != Some(obstacle) {
+                    obstacle.log();
                 }
                 return Ok(());
             }
@@ -267,10 +291,17 @@ impl SqliteUpgrade {
         (observed.required_fingerprint.clone(), !observed.database.is_current())
     }
 
-    /// Whether the next entries that this node has to apply were written for different extensions than it has.
-    fn has_other_extensions(&self) -> bool {
+    /// Returns the state of this leader, which has lacked the current database for `duration`.
+    fn stuck(&self, duration: Duration) -> Stuck {
+        let is_damaged = self.damage.is_damaged();
+        let ours = extensions(self.members.identity().fingerprint());
         let observed = self.observed.lock();
-        extensions(&observed.fingerprint) != extensions(self.members.identity().fingerprint())
+        let obstacles = [
+            (is_damaged, Obstacle::Damage),
+            (observed.lacks_recovered_file, Obstacle::RecoveredFile),
+            (extensions(&observed.fingerprint) != ours, Obstacle::Extensions),
+        ];
+        Stuck { duration, obstacle: obstacles.into_iter().find_map(|(holds, obstacle)| holds.then_some(obstacle)) }
     }
 
     /// Returns the other voters, and then the nodes without a vote.
@@ -368,9 +399,17 @@ mod tests {
 
         #[track_caller]
         fn check(stuck: u64, voters: &[&str], replicas: &[&str], want: Option<Action>) {
-            let stuck = Some(Duration::from_secs(stuck));
+            let stuck = Some(Stuck { duration: Duration::from_secs(stuck), obstacle: None });
             assert_eq!(decide("new", "old", stuck, &others(voters), &others(replicas)), want);
         }
+    }
+
+    #[test]
+    fn an_obstacle_is_reported_only_if_nobody_can_help() {
+        let stuck = Some(Stuck { duration: Duration::ZERO, obstacle: Some(Obstacle::RecoveredFile) });
+        let decide = |voter| decide("new", "new", stuck, &others(&[voter]), &[]);
+        assert_eq!(decide("new waits"), Some(Action::Report(Obstacle::RecoveredFile)));
+        assert_eq!(decide("new"), None);
     }
 
     #[test]
