@@ -6,6 +6,7 @@ use std::time::Duration;
 use hyper::Method;
 use rqlite::world::{Disk, Event};
 use serde_json::json;
+use sim::nemesis::lasting::LastingFault;
 use sim::world::disk::{Counted, Error, Failure, PowerFailure};
 use tokio::time::sleep;
 
@@ -151,6 +152,32 @@ fn the_last_voter_with_the_database_is_removed_only_after_it_has_passed_it_on() 
         leader.write().await;
         remove(&mut leader, &id).await.unwrap();
         waiting.wait_for_rows(&leader.rows).await;
+    });
+}
+
+/// Each removal alone would be safe, because the other node has the database. The seeds vary which is handled first.
+#[test]
+fn two_removals_at_once_leave_a_voter_with_the_database() {
+    script::with_store("0..16", async |scene: Scene| {
+        let mut nodes = begin_with_a_waiting_voter(&scene).await;
+        let [leader, holder, _] = &nodes;
+        let remove = async |node: &Node| {
+            let body = json!({"id": node.name()}).to_string();
+            let answer = leader.another_client().call(Method::DELETE, "/remove", body, script::CALL_TIMEOUT).await;
+            answer.is_ok_and(|answer| answer.status == 200)
+        };
+        // The leader is paused while the requests travel, so that it reads both in the same tick.
+        let pause = async {
+            leader.afflict(LastingFault::Frozen, &nodes);
+            sleep(script::LATENCY * 10).await;
+            leader.thaw();
+        };
+        let ((), removed) = futures::join!(pause, futures::future::join(remove(holder), remove(leader)));
+        assert_ne!(removed, (true, true));
+
+        let [.., waiting] = &mut nodes;
+        waiting.disk.set_capacity(None);
+        expect_rows(waiting).await;
     });
 }
 

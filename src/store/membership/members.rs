@@ -2,9 +2,10 @@
 //! fails leaves no change half done.
 //!
 //! ```text
-//! join       a node asks to join, or is removed ─┐
-//! promote    a joined node has caught up        ─┼─► change ─► one log entry
-//!            a member has moved                 ─┘
+//! join       a node asks to join         ─┐
+//! promote    a joined node has caught up ─┼─► change ─► one log entry
+//!            a member has moved          ─┤
+//! removal    a node is removed           ─┘
 //! hand_over  transfers leadership to one of the candidates
 //! ```
 
@@ -14,6 +15,7 @@ pub mod promote;
 
 mod candidates;
 mod change;
+mod removal;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

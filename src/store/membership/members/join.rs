@@ -1,4 +1,4 @@
-//! Forms clusters, lets nodes join, and removes them.
+//! Forms clusters, and lets nodes join.
 //!
 //! A node that joins as a voter first becomes a member without a vote. It gets its vote once it has caught up, so the
 //! cluster never waits for a node that is still receiving its snapshot. The membership records that the node wants a
@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::change::{add, is_other, remove};
+use super::change::{add, is_other};
 use super::{Error, Member, Members, POLL_INTERVAL, pause_before, run_to_completion};
 use rqlite_base::format_version;
 use rqlite_base::world::Event;
@@ -99,7 +99,7 @@ impl Members {
                     || joiner.is_empty && self.raft.network.acknowledgements.has(&id) =>
             {
                 tracing::info!("node {id} joins again without its old data; removing the old member first");
-                self.remove_member(&id, timeout).await?;
+                self.remove_member(&id, timeout, |_| Ok(())).await?;
                 Joined::Again
             }
             Some(known) if known.node.raft_addr != joiner.raft_addr => Joined::Again,
@@ -151,52 +151,6 @@ impl Members {
         // Unlike the applied state, the hello also has a version that this node has seen only in a skipped entry.
         let required = self.identity().hello().cluster_level;
         if known < required { Err(Error::TooOld(format_version::release(required))) } else { Ok(()) }
-    }
-
-    /// Removes the node `id` from the cluster. Does nothing if the node isn't a member.
-    pub async fn remove(self: &Arc<Self>, id: &str, timeout: Duration) -> Result<(), Error> {
-        if self.raft.is_leader() && self.has_only_copy(id) {
-            return Err(Error::OnlyCopy(id.into()));
-        }
-        let members = self.clone();
-        let id = NodeId::from(id);
-        run_to_completion(async move { members.remove_member(&id, timeout).await }).await
-    }
-
-    /// Whether the member `id` has the database, while no other voter is known to have it, and one is waiting for it.
-    ///
-    /// A voter with another SQLite doesn't count as waiting. It may never get the database, and can
-    /// [recompute](crate::membership::sqlite_upgrade) it instead.
-    fn has_only_copy(&self, id: &str) -> bool {
-        let (is_waiting, required) = {
-            let observed = self.observed.lock();
-            (!observed.database.is_current(), observed.required_fingerprint.clone())
-        };
-        let is_waiting = |id: &str| {
-            if id == self.id() { Some(is_waiting) } else { self.raft.network.reports.of(id).map(|it| it.is_waiting) }
-        };
-        let can_receive = |id: &str| self.introduction(id).is_some_and(|hello| hello.fingerprint == required);
-        let members = self.list();
-        let voters = || members.iter().filter(|member| member.is_voter && member.id != id).map(|member| &*member.id);
-        members.iter().any(|member| member.id == id)
-            && is_waiting(id) == Some(false)
-            && voters().all(|voter| is_waiting(voter) != Some(false))
-            && voters().any(|voter| is_waiting(voter) == Some(true) && can_receive(voter))
-    }
-
-    async fn remove_member(&self, id: &NodeId, timeout: Duration) -> Result<(), Error> {
-        let deadline = Instant::now() + timeout;
-        let leads = id.as_str() == self.options.node_id && self.leadership.is_leader() && self.has_vote(id);
-        let was_member = self.raft.state().membership().get_node(id).is_some();
-        self.change(deadline, |membership| remove(membership, id)).await?;
-        if leads && !self.has_vote(id) {
-            self.world.chaos.note(Event::LeaderRemoved);
-        }
-        self.raft.network.acknowledgements.forget(id);
-        if was_member {
-            tracing::info!("node {id} was removed from the cluster");
-        }
-        Ok(())
     }
 
     /// Waits until the log that a boot discarded is purged, because a new member must never be sent it
