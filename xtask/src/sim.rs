@@ -35,7 +35,7 @@ use anyhow::{Context, anyhow, bail, ensure};
 use crate::cache;
 use crate::record::{self, Tree};
 use crate::report::{self, Counts, Coverage, Failure, Sweep};
-use crate::step::{ROOT, cargo_for_tests, run_to};
+use crate::step::{ROOT, cargo, cargo_for_tests, run_to};
 use child::Ended;
 use options::{ERRORS, Options, PROMISES, Variation};
 
@@ -48,7 +48,7 @@ const SHRINK_TIME: Duration = Duration::from_secs(180);
 pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     let mut options = options::parse(arguments)?;
     let tree = options.is_recorded.then(Tree::now).transpose()?;
-    let binary = build_in(Path::new(ROOT), &cache::target())?;
+    let binary = if options.is_long() { build_optimised()? } else { build_in(Path::new(ROOT), &cache::target())? };
     if let Variation::Operations(seed) = options.variation {
         let ran = run_once(&binary, seed, &["--fail-at".into()], None)?;
         let changes = ran.changes.context("the simulation didn't say how often it changed the disk")?;
@@ -186,9 +186,16 @@ pub fn build_in(root: &Path, target: &Path) -> anyhow::Result<PathBuf> {
     Ok(std::fs::canonicalize(target)?.join("debug/sim"))
 }
 
+/// Builds the simulation with the profile `sweep`, and returns the path of its binary. A seed gives the same run as in
+/// the tests' build.
+fn build_optimised() -> anyhow::Result<PathBuf> {
+    cargo(&["build", "--profile", "sweep", "--package", "sim", "--features", "simulation", "--bin", "sim"])?;
+    Ok(std::fs::canonicalize(cache::target())?.join("sweep/sim"))
+}
+
 /// Returns the directory for traces and the report: `target/sim`.
 fn directory(binary: &Path) -> anyhow::Result<PathBuf> {
-    let directory = binary.ancestors().nth(2).context("the binary is in target/debug")?.join("sim");
+    let directory = binary.ancestors().nth(2).context("the binary is in a directory of target")?.join("sim");
     std::fs::create_dir_all(&directory)?;
     Ok(directory)
 }

@@ -22,6 +22,9 @@ pub const PROMISES: [(&str, u32); 4] = [
     ("an unchanged database isn't uploaded again", 28),
 ];
 
+/// From this time limit on, a sweep [is long](Options::is_long).
+const LONG_TIME: Duration = Duration::from_secs(15 * 60);
+
 /// Only one argument of each of these lists may be given.
 const EXCLUSIVE: [&[&str]; 5] = [
     &["--seed", "--seeds", "--count", "--promises", "--every-operation"],
@@ -97,6 +100,11 @@ pub fn parse(arguments: &[String]) -> anyhow::Result<Options> {
 }
 
 impl Options {
+    /// Whether the runs take so long that an optimised build of the simulation saves more time than it costs.
+    pub fn is_long(&self) -> bool {
+        self.seeds.end - self.seeds.start >= SWEEP_MIN && self.time.is_none_or(|time| time >= LONG_TIME)
+    }
+
     fn take<'a>(&mut self, argument: &str, rest: &mut impl Iterator<Item = &'a str>) -> anyhow::Result<()> {
         let mut value = || rest.next().context("it needs a value");
         match argument {
@@ -167,6 +175,13 @@ mod tests {
         assert!(usual.start >= now && counted.start >= now && timed.start >= now);
         assert_eq!((usual.count(), counted.count(), timed.end), (500, 7, u64::MAX));
         assert_eq!(parsed("--seeds 0..10").unwrap().seeds, 0..10);
+    }
+
+    #[test]
+    fn only_long_sweeps_wait_for_an_optimised_build() {
+        let is_long = |line: &str| parsed(line).unwrap().is_long();
+        assert!(["--record", "--count 3000", "--seeds 0..500", "--minutes 18"].into_iter().all(is_long));
+        assert!(!["--seeds 0..10", "--seed 1", "--promises", "--minutes 2"].into_iter().any(is_long));
     }
 
     #[test]
