@@ -150,6 +150,11 @@ impl S3Upload {
                 Err(failed) => failed,
             };
             let is_proven = dialect.is_proven(kind);
+            // The pause between two attempts comes before the look at the object. The object store may ignore the next
+            // form of the condition, and would then overwrite whatever was written since that look.
+            if !is_proven && matches!(failed.status, Some(304 | 400 | 412)) {
+                sleep(BACKOFF_MIN / 2).await;
+            }
             match failed.status {
                 Some(400 | 412 | 501) if form == ConditionForm::Omitted => {
                     dialect.note_other_cause(kind);
@@ -175,7 +180,6 @@ impl S3Upload {
                 }
                 _ => return Err(failed),
             }
-            sleep(BACKOFF_MIN / 2).await;
         }
     }
 

@@ -94,6 +94,35 @@ fn a_store_that_refuses_quotes_gets_bare_etags() {
     assert_eq!(said.matches("with the ETag of If-Match unquoted").count(), 2, "{said}");
 }
 
+/// The next attempt may have a form whose condition is ignored. A pause after the look at the object would give a newer
+/// leader time to write, and the attempt would overwrite that.
+#[test]
+fn a_refused_write_pauses_before_it_looks_at_the_object() {
+    #[derive(Default)]
+    struct Timed {
+        refused_at: Mutex<Option<Instant>>,
+        pauses: Mutex<Vec<Duration>>,
+    }
+
+    impl Faults for Timed {
+        fn fate(&self, what: &'static str, _: &str) -> Outcome {
+            if what == "HeadObject" {
+                self.pauses.lock().extend(self.refused_at.lock().take().map(|at| at.elapsed()));
+            }
+            Outcome::Done
+        }
+
+        fn refuses_condition(&self, what: &'static str, condition: &str) -> Option<u16> {
+            refuses_quotes(what, condition).inspect(|_| *self.refused_at.lock() = Some(Instant::now()))
+        }
+    }
+
+    let timed = Arc::new(Timed::default());
+    report(&S3::start_with(timed.clone()));
+    let pauses = timed.pauses.lock();
+    assert!(pauses.iter().min() >= Some(&Duration::from_millis(100)), "{pauses:?}");
+}
+
 #[test]
 fn an_account_that_may_not_write_the_test_object_learns_from_its_backups() {
     backups_go_on(refuses_quotes, false, true);
