@@ -132,8 +132,11 @@ impl Record {
 
     /// Notes that `place` has the entries of `leader` up to `last`.
     pub(crate) fn confirm(&mut self, leader: &Leader, place: &Place, last: EntryId) -> Result<bool, Forked> {
-        // The announcement may have been lost since.
-        let is_announced = self.own_source(leader, place)?.is_some_and(|at| self.sources[at].status != Status::Closed);
+        // The announcement may have been lost since. Another cluster may have closed the source, and in an object store
+        // that ignores conditions, a deposed leader may have put back the record of its own term.
+        let is_announced = self.own_source(leader, place)?.map(|at| &self.sources[at]).is_some_and(|source| {
+            source.status != Status::Closed && source.history.known.term == leader.history.known.term
+        });
         let mut is_due = !is_announced && self.announce(leader, place, last.index)?;
         let at = self.position(&leader.cluster, place).expect("it is announced");
         let source = &mut self.sources[at];
@@ -237,24 +240,58 @@ impl Record {
 
 #[cfg(test)]
 mod tests {
+    use super::super::rule::{Verdict, decide};
     use super::*;
+    use rqlite_store::ids::TimelineId;
+
+    fn at(term: u64, index: u64) -> EntryId {
+        EntryId { term, index }
+    }
+
+    /// Returns the leader that has one run for each of `writes`, and has applied the entries up to `applied`.
+    fn leader(record: &Record, process: &str, writes: &[EntryId], applied: EntryId) -> Leader {
+        let run = |&EntryId { term, index }: &EntryId| archive::Run {
+            id: term,
+            term,
+            first: index.min(3 * term),
+            written: index,
+            end: index,
+        };
+        let runs = Some(writes.iter().map(run).collect());
+        let cluster = ClusterId::parse("c").unwrap();
+        record.leader(
+            &Descent { cluster, origin: Origin::default(), runs, applied, backup_location: String::new() },
+            process,
+        )
+    }
+
+    /// In an object store that ignores conditions, a deposed leader has overwritten its successor's announcement.
+    #[test]
+    fn a_confirmation_repeats_an_announcement_that_was_lost() {
+        let (old, new) = (at(1, 3), at(2, 6));
+        for place in [Place::Backups, Place::Timeline(TimelineId::parse("t").unwrap())] {
+            let mut record = Record::default();
+            let deposed = leader(&record, "deposed", &[old], old);
+            record.confirm(&deposed, &place, old).unwrap();
+            if place == Place::Backups {
+                // The new backup has replaced the old one, and no recorded source explains it.
+                record.sources[0].found = None;
+                record.sources.push(Source { reached: Some(new), ..Source::new(deposed.cluster, Place::Backups) });
+            }
+            let successor = leader(&record, "successor", &[old, new], new);
+            assert_eq!(record.confirm(&successor, &place, new), Ok(true), "{place:?}");
+            let Verdict::Take(source) = decide(record.open()) else { panic!("{record:#?}") };
+            assert_eq!(source.uploaded(), successor.writes);
+        }
+    }
 
     #[test]
     fn a_copy_of_the_disk_cannot_take_over_during_the_upload_of_a_write_that_it_lacks() {
-        let at = |term, index| EntryId { term, index };
-        let leader = |record: &Record, process: &str, written: u64, applied: EntryId| {
-            let runs = Some(vec![archive::Run { id: 7, term: 1, first: 3, written, end: written }]);
-            let cluster = ClusterId::parse("c").unwrap();
-            record.leader(
-                &Descent { cluster, origin: Origin::default(), runs, applied, backup_location: String::new() },
-                process,
-            )
-        };
         let mut record = Record::default();
         for index in [3, 11] {
-            let original = leader(&record, "original", index, at(1, index));
+            let original = leader(&record, "original", &[at(1, index)], at(1, index));
             assert_eq!(record.announce_backup(&original, &Place::Backups, at(1, index), ""), Ok(true));
         }
-        assert_eq!(record.own_source(&leader(&record, "copy", 3, at(2, 4)), &Place::Backups), Err(Forked));
+        assert_eq!(record.own_source(&leader(&record, "copy", &[at(1, 3)], at(2, 4)), &Place::Backups), Err(Forked));
     }
 }
