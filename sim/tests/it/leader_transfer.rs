@@ -196,10 +196,11 @@ fn a_leader_without_a_quorum_takes_no_write_before_the_backup() {
     });
 }
 
-/// With slow writes to the log, a follower knows its leader before the leader has heard from a quorum.
+/// With slow writes to the log, a follower knows its leader before the leader has heard from a quorum. The seeds must
+/// be ones in which the node with the backup loses the first election. About half of all seeds are.
 #[test]
 fn a_leader_hands_over_for_the_backup_once_it_has_a_quorum() {
-    script::with_store("2..4", async |scene| {
+    script::with_store("1..3", async |scene| {
         let (settings, rows) = leave_a_backup(&scene).await;
         let mut nodes = scene.start_each(&settings, [&[], RESTORE, &[]]).await;
         nodes.iter().for_each(|node| node.slow_down("raft-log", Duration::from_millis(200)));
