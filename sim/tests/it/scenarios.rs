@@ -100,7 +100,7 @@ scenarios! {
     s35_a_recovered_cluster_is_backed_up
     f73_changes_outlive_a_snapshot: 4
     f78_changes_before_a_snapshot_outlive_the_power
-    f79_the_history_outlives_lost_answers
+    f79_the_history_outlives_lost_answers: 2
     f77_checkpoints_overtake_automatic_backups
     f82_a_full_disk_gives_up_the_log_for_the_archive
 }
