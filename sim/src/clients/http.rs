@@ -164,6 +164,10 @@ impl Client {
         Self { slowdown, ..self }
     }
 
+    pub fn slowdown(&self) -> u32 {
+        self.slowdown
+    }
+
     pub fn servers(&self) -> usize {
         self.servers.len()
     }

@@ -256,6 +256,9 @@ async fn check_archive_catches_up(client: &mut Client, store: &Store, shared: &S
 
 /// Asks the node at position `at` until `wanted` accepts its answer. After too many tries, returns the last answer as
 /// the error.
+///
+/// Under slow conditions, a request that hangs gets a longer timeout. A node that refuses at once, because it is still
+/// catching up, must get more time too, so the number of tries grows by the same factor.
 async fn ask_until<T>(
     client: &mut Client,
     at: usize,
@@ -264,7 +267,7 @@ async fn ask_until<T>(
     wanted: impl Fn(&Answer) -> Option<T>,
 ) -> Result<T, String> {
     let mut last = String::new();
-    for _ in 0..TRIES {
+    for _ in 0..TRIES * client.slowdown() as usize {
         client.switch_to(at);
         match client.call(method.clone(), path, body, timeout).await {
             Ok(answer) => match wanted(&answer) {
