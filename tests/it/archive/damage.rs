@@ -1,11 +1,15 @@
 //! Objects of the log archive are damaged or disappear. A restore must use what is left, or say what is missing.
 
+use std::io::{Read, Write};
 use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
 use bucket::server::S3;
 use bucket::{Faults, Outcome};
+use flate2::Compression;
+use flate2::read::MultiGzDecoder;
+use flate2::write::GzEncoder;
 use harness::node::{Node, get, write_config};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -135,6 +139,36 @@ fn a_checksum_that_is_wrong_is_found_at_every_recovery_point() {
     let file = directory.path().join("damaged.db").display().to_string();
     assert!(!rqlited(&["-restore-from", &config_file(&directory), "-at", &at, &file]).status.success());
     assert!(restored(&directory, &format!("{timeline}/{before}"), "before.db").is_empty());
+}
+
+/// The checksum comes last, so the restore sees the damaged entry first. Its index may look like a gap in the log.
+#[test]
+fn a_segment_with_a_damaged_entry_is_named() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = begin(&directory);
+    let mut segments = Vec::new();
+    for value in 1..=2 {
+        node.execute(&format!("INSERT INTO t VALUES({value})"));
+        wait_for_archive(&node);
+        segments.extend(objects(&directory, "*/log/*").pop());
+    }
+    let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
+    let sound = std::fs::read(&segments[0]).unwrap();
+    let mut entries = Vec::new();
+    MultiGzDecoder::new(&*sound).read_to_end(&mut entries).unwrap();
+    let name = segments[0].rsplit('/').next().unwrap();
+    // These bytes have the length of the first entry's head, its term and its index.
+    for at in 0..12 {
+        let mut changed = entries.clone();
+        changed[at] ^= 0x40;
+        let mut damaged = GzEncoder::new(Vec::new(), Compression::fast());
+        damaged.write_all(&changed).unwrap();
+        let damaged = damaged.finish().unwrap();
+        let old_checksum = &sound[sound.len() - 8..];
+        std::fs::write(&segments[0], [&damaged[..damaged.len() - 8], old_checksum].concat()).unwrap();
+        let why = refused(&directory, end);
+        assert!(why.contains(&format!("{name} is damaged: ")), "byte {at}: {why}");
+    }
 }
 
 #[test]

@@ -504,7 +504,9 @@ impl Replaying<'_> {
                 opened => opened?,
             };
             let before = state.last;
-            // The whole segment is read, because its checksum comes last.
+            // The whole segment is read, because its checksum comes last. That holds even after an entry that can't be
+            // applied: damage may be the cause, and only the error of the segment names the object.
+            let mut taken = Ok(false);
             loop {
                 let entry = match segment.next().await {
                     Ok(Some(entry)) => entry,
@@ -516,10 +518,14 @@ impl Replaying<'_> {
                 // store had hidden from it.
                 expected = expected.max(entry.index + 1);
                 *self.received += entry.command.as_ref().map_or(0, |command| command.len() as u64);
-                if state.take(entry).await? {
+                if taken.is_ok() {
+                    taken = state.take(entry).await;
+                }
+                if matches!(taken, Ok(true)) {
                     meter.note(state.last.index - base, &mut *self.on_progress);
                 }
             }
+            taken?;
         }
         Ok(())
     }
