@@ -159,7 +159,8 @@ fn a_segment_with_a_damaged_entry_is_named() {
     let name = segments[0].rsplit('/').next().unwrap();
     // These bytes have the length of the first entry's head, its term and its index.
     for at in 0..12 {
-        let mut changed = entries.clone();
+        // A small segment would be decompressed in one step, which includes the checksum.
+        let mut changed = entries.repeat(2000);
         changed[at] ^= 0x40;
         let mut damaged = GzEncoder::new(Vec::new(), Compression::fast());
         damaged.write_all(&changed).unwrap();
