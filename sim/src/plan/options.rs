@@ -363,11 +363,20 @@ impl Options {
         Self { seconds: self.seconds / 2, cluster, origin: Origin::Store, disaster: None, ..self.forked("successor") }
     }
 
-    /// The options of the neighbour: a single node with one slow client.
+    /// Whether the cluster may have begun with an earlier state than the newest in the store. Until an operator
+    /// promotes such a *fork*, recoveries refuse to choose between it and its origin, and a standby waits.
+    ///
+    /// Source: `docs/reference/recovery.md#several-clusters-in-one-store`.
+    pub fn is_fork(&self) -> bool {
+        self.origin == Origin::Store && self.storage.is_some_and(|storage| storage.at != "latest")
+    }
+
+    /// The options of the neighbour: a single node with one slow client. Beside a [fork](Self::is_fork) it begins
+    /// empty, because its recovery would rightly be refused.
     pub fn neighbour(&self) -> Option<Self> {
         let queue_is_transaction = self.workload.queue_is_transaction;
         Some(Self {
-            origin: self.neighbour?,
+            origin: self.neighbour.map(|origin| if self.is_fork() { Origin::Empty } else { origin })?,
             clients: 1,
             workload: Workload { pause_ms: 1_500, backups: 0, queue_is_transaction, ..WRITES },
             fault_gap_ms: (5_000, 15_000),

@@ -24,7 +24,7 @@ use crate::database::backup_form::Form;
 use crate::database::execute::statement;
 use crate::database::ops::{MARK, append, mark_in};
 use crate::driver::Driver;
-use crate::plan::options::{Options, Origin};
+use crate::plan::options::Options;
 use crate::random::Random;
 use crate::world::clock;
 use crate::world::disk::{Counted, Error, Failure, PowerFailure};
@@ -202,8 +202,7 @@ impl Standby {
 
     /// Checks that the standby gets the last write of a healed `production` by itself, and then switches it off.
     pub async fn check_catches_up(&self, options: &Options, production: &Shared) -> Checked {
-        // A cluster that began with an earlier state is a fork, at which a standby waits for a person.
-        if options.origin != Origin::Store || options.storage.is_some_and(|storage| storage.at == "latest") {
+        if !options.is_fork() {
             let last = production.history().operations().last_index(Index::MAX - 1);
             let mut client = self.client();
             let has_all = async || {

@@ -15,7 +15,6 @@ use crate::clients::named_points;
 use crate::cluster::machine::Machine;
 use crate::cluster::object_store::{NamedPoint, Store};
 use crate::cluster::recovery::recover;
-use crate::plan::options::Origin;
 use crate::random::Random;
 
 /// Time for the last requests of the nodes to reach the object store.
@@ -41,10 +40,8 @@ impl Exercises<'_> {
 
     /// Loses all nodes once the object store has their last write, and recovers from it.
     pub(super) async fn exercise_the_store(&self, random: &mut Random) -> Checked {
-        // A cluster that began with an earlier state is a fork. The operator has to choose between it and its origin.
-        let is_fork = self.options.origin == Origin::Store && self.options.storage.is_some_and(|it| it.at != "latest");
         let Some(store) = self.store else { return Ok(()) };
-        if is_fork {
+        if self.options.is_fork() {
             self.promote().await?;
         }
         let has_archive = store.archive_interval().is_some();
