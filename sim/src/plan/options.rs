@@ -372,7 +372,7 @@ impl Options {
     }
 
     /// The options of the neighbour: a single node with one slow client. Beside a [fork](Self::is_fork) it begins
-    /// empty, because its recovery would rightly be refused.
+    /// empty, because its recovery could rightly be refused.
     pub fn neighbour(&self) -> Option<Self> {
         let queue_is_transaction = self.workload.queue_is_transaction;
         Some(Self {

@@ -13,6 +13,7 @@ use flate2::write::GzEncoder;
 use harness::node::{Node, get, write_config};
 use parking_lot::Mutex;
 use serde_json::json;
+use tempfile::TempDir;
 
 use super::{
     begin, config_file, configure, ends, now, objects, refused, restored, restored_ends, rqlited, wait_for_archive,
@@ -141,17 +142,23 @@ fn a_checksum_that_is_wrong_is_found_at_every_recovery_point() {
     assert!(restored(&directory, &format!("{timeline}/{before}"), "before.db").is_empty());
 }
 
+/// Inserts the values 1 and 2, and returns the paths of their two log segments.
+fn archive_two_rows(node: &Node, directory: &TempDir) -> [String; 2] {
+    let segments = [1, 2].map(|value| {
+        node.execute(&format!("INSERT INTO t VALUES({value})"));
+        wait_for_archive(node);
+        objects(directory, "*/log/*").pop().unwrap()
+    });
+    assert_ne!(segments[0], segments[1]);
+    segments
+}
+
 /// The checksum comes last, so the restore sees the damaged entry first. Its index may look like a gap in the log.
 #[test]
 fn a_segment_with_a_damaged_entry_is_named() {
     let directory = tempfile::tempdir().unwrap();
     let node = begin(&directory);
-    let mut segments = Vec::new();
-    for value in 1..=2 {
-        node.execute(&format!("INSERT INTO t VALUES({value})"));
-        wait_for_archive(&node);
-        segments.extend(objects(&directory, "*/log/*").pop());
-    }
+    let segments = archive_two_rows(&node, &directory);
     let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
     let sound = std::fs::read(&segments[0]).unwrap();
     let mut entries = Vec::new();
@@ -176,13 +183,7 @@ fn a_segment_with_a_damaged_entry_is_named() {
 fn a_damaged_end_leaves_the_rest() {
     let directory = tempfile::tempdir().unwrap();
     let node = begin(&directory);
-    let mut segments = Vec::new();
-    for value in 1..=2 {
-        node.execute(&format!("INSERT INTO t VALUES({value})"));
-        wait_for_archive(&node);
-        segments.extend(objects(&directory, "*/log/*").pop());
-    }
-    assert_ne!(segments[0], segments[1]);
+    let segments = archive_two_rows(&node, &directory);
     std::fs::write(&segments[1], "nonsense").unwrap();
     assert_eq!(restored_ends(&directory), [[1]]);
     let why = refused(&directory, &now());
