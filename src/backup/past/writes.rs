@@ -174,9 +174,15 @@ impl TruncatedEntries {
         Ok(Self { reader: SegmentReader::open(bucket, &segment.name).await?.truncating(), end })
     }
 
-    /// Returns the next entry, or `None` at the end.
+    /// Returns the next entry, or `None` at the end. The entries that are left out are read too: the segment's checksum
+    /// comes last, and until then any index may be a damaged one.
     pub async fn next(&mut self) -> Result<Option<Archived>, Error> {
-        Ok(self.reader.next().await?.filter(|entry| entry.index < self.end))
+        while let Some(entry) = self.reader.next().await? {
+            if entry.index < self.end {
+                return Ok(Some(entry));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns the outcome of the entry that was returned last.
@@ -184,12 +190,16 @@ impl TruncatedEntries {
         self.reader.outcome()
     }
 
-    /// Whether the first command was proposed after `time`.
+    /// Whether the first command was proposed after `time`. The segment is then skipped, so a yes waits for the
+    /// checksum.
     async fn begins_after(mut self, time: UnixTime) -> Result<bool, Error> {
         while let Some(entry) = self.next().await? {
-            if let Some(proposed) = entry.time() {
-                return Ok(proposed > time);
+            let Some(proposed) = entry.time() else { continue };
+            let is_later = proposed > time;
+            if is_later {
+                while self.next().await?.is_some() {}
             }
+            return Ok(is_later);
         }
         Ok(false)
     }

@@ -153,30 +153,57 @@ fn archive_two_rows(node: &Node, directory: &TempDir) -> [String; 2] {
     segments
 }
 
-/// The checksum comes last, so the restore sees the damaged entry first. Its index may look like a gap in the log.
-#[test]
-fn a_segment_with_a_damaged_entry_is_named() {
-    let directory = tempfile::tempdir().unwrap();
-    let node = begin(&directory);
-    let segments = archive_two_rows(&node, &directory);
-    let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
-    let sound = std::fs::read(&segments[0]).unwrap();
+/// Flips a bit in each byte of a segment's entries, one after the other, and calls `check` with the byte's offset. The
+/// segment keeps its old checksum.
+fn damage_each_byte(segment: &str, bytes_max: usize, check: impl Fn(usize)) {
+    let sound = std::fs::read(segment).unwrap();
+    let old_checksum = &sound[sound.len() - 8..];
     let mut entries = Vec::new();
     MultiGzDecoder::new(&*sound).read_to_end(&mut entries).unwrap();
-    let name = segments[0].rsplit('/').next().unwrap();
-    // These bytes have the length of the first entry's head, its term and its index.
-    for at in 0..12 {
+    for at in 0..entries.len().min(bytes_max) {
         // A small segment would be decompressed in one step, which includes the checksum.
         let mut changed = entries.repeat(2000);
         changed[at] ^= 0x40;
         let mut damaged = GzEncoder::new(Vec::new(), Compression::fast());
         damaged.write_all(&changed).unwrap();
         let damaged = damaged.finish().unwrap();
-        let old_checksum = &sound[sound.len() - 8..];
-        std::fs::write(&segments[0], [&damaged[..damaged.len() - 8], old_checksum].concat()).unwrap();
+        std::fs::write(segment, [&damaged[..damaged.len() - 8], old_checksum].concat()).unwrap();
+        check(at);
+    }
+}
+
+/// The checksum comes last, so the restore sees the damaged entry first. Its index may look like a gap in the log.
+#[test]
+fn a_segment_with_a_damaged_entry_is_named() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = begin(&directory);
+    let [segment, _] = &archive_two_rows(&node, &directory);
+    let [end] = &ends(&directory)[..] else { panic!("there are several timelines") };
+    let name = segment.rsplit('/').next().unwrap();
+    // These bytes have the length of the first entry's head, its term and its index.
+    damage_each_byte(segment, 12, |at| {
         let why = refused(&directory, end);
         assert!(why.contains(&format!("{name} is damaged: ")), "byte {at}: {why}");
-    }
+    });
+}
+
+/// A damaged index or time may look as if the rest of the segment weren't asked for.
+#[test]
+fn a_list_of_writes_does_not_skip_a_damaged_segment() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut old = begin(&directory);
+    let [segment, _] = &archive_two_rows(&old, &directory);
+    let list = format!("/db/log?text=VALUES(1)&until={}", now());
+    old.kill();
+    // The old cluster's writes aren't in this node's own log.
+    let node = Node::started(&["-auto-restore", &config_file(&directory), "-auto-backup", &config_file(&directory)]);
+    wait_for_archive(&node);
+    assert_eq!(get(&node, &list).json()["writes"].as_array().unwrap().len(), 1);
+    let name = segment.rsplit('/').next().unwrap();
+    damage_each_byte(segment, usize::MAX, |at| {
+        let answer = get(&node, &list).text();
+        assert!(answer.contains(&format!("{name} is damaged: ")), "byte {at}: {answer}");
+    });
 }
 
 #[test]
