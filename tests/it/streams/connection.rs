@@ -2,6 +2,7 @@
 //! because other versions report different row counts and error codes. It uses none of the server's own code: no VFS,
 //! no hooks, no authorizer.
 
+use std::cell::RefCell;
 use std::path::Path;
 use std::time::Duration;
 
@@ -18,7 +19,11 @@ unsafe extern "C" {
     fn rqlite_set_changes(db: *mut ffi::sqlite3, changes: i64, total: i64);
 }
 
-pub(super) struct Connection(rusqlite::Connection);
+pub(super) struct Connection {
+    sqlite: rusqlite::Connection,
+    /// See [`Connection::message`].
+    message: RefCell<String>,
+}
 
 /// What `last_insert_rowid()`, `changes()` and `total_changes()` return.
 #[derive(Clone, Copy)]
@@ -40,11 +45,16 @@ impl Connection {
         let connection = rusqlite::Connection::open(file).unwrap();
         connection.execute_batch("PRAGMA synchronous=OFF; PRAGMA foreign_keys=ON").unwrap();
         connection.busy_timeout(Duration::ZERO).unwrap();
-        Self(connection)
+        Self { sqlite: connection, message: RefCell::default() }
     }
 
     pub(super) fn run(&self, statement: &Statement) -> Answer {
-        let mut prepared = self.0.prepare(&statement.sql).map_err(codes)?;
+        self.message.take();
+        let failed = |error: rusqlite::Error| {
+            self.message.replace(error.to_string());
+            codes(error)
+        };
+        let mut prepared = self.sqlite.prepare(&statement.sql).map_err(failed)?;
         let values: Vec<_> = match &statement.arguments {
             Arguments::Positional(values) => (1..).map(Some).zip(values).collect(),
             Arguments::Named(values) => {
@@ -60,7 +70,7 @@ impl Connection {
         }
         let mut answer = Rows::default();
         let mut rows = prepared.raw_query();
-        while let Some(row) = rows.next().map_err(codes)? {
+        while let Some(row) = rows.next().map_err(failed)? {
             answer.rows.push((0..row.as_ref().column_count()).map(|at| value(row.get_ref_unwrap(at))).collect());
         }
         drop(rows);
@@ -69,18 +79,23 @@ impl Connection {
             answer.rows.clear();
         }
         if statement.counts_rows() {
-            answer.affected = self.0.changes();
-            answer.last_rowid = self.0.last_insert_rowid();
+            answer.affected = self.sqlite.changes();
+            answer.last_rowid = self.sqlite.last_insert_rowid();
         }
         Ok(answer)
+    }
+
+    /// Returns SQLite's error message for the last [`Connection::run`]. It is empty if SQLite reported no error.
+    pub(super) fn message(&self) -> String {
+        self.message.borrow().clone()
     }
 
     /// Loads the current schema, and connects the virtual tables. Otherwise errors would depend on what a connection
     /// has cached.
     pub(super) fn load_schema(&self) {
-        let mut names = self.0.prepare("SELECT name FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL%'").unwrap();
+        let mut names = self.sqlite.prepare("SELECT name FROM sqlite_schema WHERE sql LIKE 'CREATE VIRTUAL%'").unwrap();
         for name in names.query_map([], |row| row.get::<_, String>(0)).unwrap() {
-            self.0.prepare(&format!("SELECT * FROM {}", generator::identifier(&name.unwrap()))).unwrap();
+            self.sqlite.prepare(&format!("SELECT * FROM {}", generator::identifier(&name.unwrap()))).unwrap();
         }
     }
 
@@ -101,7 +116,7 @@ impl Connection {
 
     /// Runs a `DROP TABLE` that leaves the rows of other tables alone.
     pub(super) fn run_sparing_children(&self, statement: &Statement) -> Answer {
-        let spare = |is_on| rusqlite::set_switch(&self.0, rusqlite::Switch::DropSparesChildren, is_on).unwrap();
+        let spare = |is_on| rusqlite::set_switch(&self.sqlite, rusqlite::Switch::DropSparesChildren, is_on).unwrap();
         spare(true);
         let answer = self.run(statement);
         spare(false);
@@ -109,34 +124,34 @@ impl Connection {
     }
 
     pub(super) fn is_autocommit(&self) -> bool {
-        self.0.is_autocommit()
+        self.sqlite.is_autocommit()
     }
 
     pub(super) fn has_snapshot(&self) -> bool {
-        self.0.transaction_state(None::<&str>).unwrap() != TransactionState::None
+        self.sqlite.transaction_state(None::<&str>).unwrap() != TransactionState::None
     }
 
     pub(super) fn has_lock(&self) -> bool {
-        self.0.transaction_state(None::<&str>).unwrap() == TransactionState::Write
+        self.sqlite.transaction_state(None::<&str>).unwrap() == TransactionState::Write
     }
 
     pub(super) fn pragma(&self, name: &str) -> bool {
-        self.0.pragma_query_value(None, name, |row| row.get(0)).unwrap()
+        self.sqlite.pragma_query_value(None, name, |row| row.get(0)).unwrap()
     }
 
     pub(super) fn set_pragma(&self, name: &str, is_on: bool) {
-        self.0.pragma_update(None, name, is_on).unwrap();
+        self.sqlite.pragma_update(None, name, is_on).unwrap();
     }
 
     pub(super) fn counts(&self) -> Counts {
-        Counts(self.0.last_insert_rowid(), self.0.changes(), self.0.total_changes())
+        Counts(self.sqlite.last_insert_rowid(), self.sqlite.changes(), self.sqlite.total_changes())
     }
 
     pub(super) fn set_counts(&self, Counts(last_rowid, changes, total): Counts) {
         // SAFETY: the connection is open, and only this thread uses it.
         unsafe {
-            ffi::sqlite3_set_last_insert_rowid(self.0.handle(), last_rowid);
-            rqlite_set_changes(self.0.handle(), changes as i64, total as i64);
+            ffi::sqlite3_set_last_insert_rowid(self.sqlite.handle(), last_rowid);
+            rqlite_set_changes(self.sqlite.handle(), changes as i64, total as i64);
         }
     }
 }

@@ -1,6 +1,7 @@
 //! What a stream has to answer: what a connection to SQLite answers, with these exceptions.
 //!
-//! 1. A write doesn't fail with `SQLITE_BUSY_SNAPSHOT` if all that its transaction has read is still the same.
+//! 1. A write doesn't fail with `SQLITE_BUSY_SNAPSHOT` if all that its transaction has read is still the same. That
+//!    includes the messages of its errors.
 //! 2. After a BEGIN has failed, or a statement has rolled back its transaction, the other statements of that
 //!    transaction in the same request are refused. A ROLLBACK after a failed BEGIN succeeds.
 //! 3. A deferred transaction that writes and commits in one request asks for the lock when it begins.
@@ -33,10 +34,19 @@ pub(super) struct Model {
 struct Transaction {
     /// The values of [`PRAGMAS`] before the transaction.
     pragmas: [bool; 5],
-    /// The transaction's statements, each with the counts before it and the answer that the client has seen.
-    steps: Vec<(Statement, Counts, Answer)>,
+    steps: Vec<Step>,
     /// If the transaction began with a savepoint, the `RELEASE` statement that commits it.
     release: Option<String>,
+}
+
+/// A statement of a transaction.
+struct Step {
+    statement: Statement,
+    /// The counts before the statement.
+    counts: Counts,
+    /// What the client has seen. Many errors share a code, and differ only in their message.
+    answer: Answer,
+    message: String,
 }
 
 impl Model {
@@ -63,8 +73,7 @@ impl Model {
 
     /// Whether a statement of the open transaction couldn't be prepared, and none has read the database.
     pub(super) fn has_failed_before_reading(&self) -> bool {
-        let has_failed =
-            self.transaction.steps.iter().any(|(_, _, answer)| *answer == Err(Codes::primary("SQLITE_ERROR")));
+        let has_failed = self.transaction.steps.iter().any(|step| step.answer == Err(Codes::primary("SQLITE_ERROR")));
         has_failed && !self.connection.is_autocommit() && !self.connection.has_snapshot()
     }
 
@@ -182,7 +191,7 @@ impl Model {
             answer = Err(busy);
         }
         match &answer {
-            Ok(_) => self.transaction.steps.push((statement.clone(), self.connection.counts(), answer.clone())),
+            Ok(_) => self.record(statement, self.connection.counts(), &answer),
             Err(codes) => {
                 self.refusal = Some(codes.clone());
                 self.has_begin_failed = true;
@@ -203,12 +212,18 @@ impl Model {
             answer = self.run(&self.connection, statement);
         }
         if !answer.as_ref().is_err_and(Codes::is_busy) {
-            self.transaction.steps.push((statement.clone(), counts, answer.clone()));
+            self.record(statement, counts, &answer);
         }
         if answer.is_err() && self.connection.is_autocommit() {
             self.refusal = Some(Codes::primary("SQLITE_ABORT"));
         }
         answer
+    }
+
+    /// Adds the statement that has just run to the transaction.
+    fn record(&mut self, statement: &Statement, counts: Counts, answer: &Answer) {
+        let message = self.connection.message();
+        self.transaction.steps.push(Step { statement: statement.clone(), counts, answer: answer.clone(), message });
     }
 
     /// Replays the transaction on a new connection, which sees the current state. If all answers are the same, the
@@ -219,9 +234,9 @@ impl Model {
         for (name, is_on) in PRAGMAS.into_iter().zip(self.transaction.pragmas) {
             connection.set_pragma(name, is_on);
         }
-        let is_same = self.transaction.steps.iter().all(|(statement, counts, answer)| {
+        let is_same = self.transaction.steps.iter().all(|Step { statement, counts, answer, message }| {
             connection.set_counts(*counts);
-            self.run(&connection, statement) == *answer
+            self.run(&connection, statement) == *answer && connection.message() == *message
         });
         if is_same {
             connection.set_counts(counts);
