@@ -204,16 +204,20 @@ impl Machine {
         let announce = move |address: &str| announced.line(format_args!("{address} ready"));
         let run = rqlite::node::run(world, config, stopped, Box::new(announce));
         let result = scope(seed.fork("tasks").next(), run_gated(self.gate.clone(), run)).await;
+        // Silent corruption may end a process only with a request for a restart, unless the node never had a database
+        // that could be repaired.
+        let is_due_to_rot = match result {
+            Err(rqlite::node::Error::Restart(_)) => self.disk.has_rotted(),
+            Err(rqlite::node::Error::Store(_)) => self.has_damaged_first_database(),
+            _ => false,
+        };
+        self.state().is_disturbed |= is_due_to_rot;
         // A process that has ended must not write any more.
         self.disk.cut();
         if result.is_ok() && self.name.starts_with('r') && self.options.has_flag("-raft-cluster-remove-shutdown") {
             let mut history = self.shared.history();
             let left = history.members.check_left(&self.name);
             history.record_check(left);
-        }
-        if matches!(result, Err(rqlite::node::Error::Restart(_))) && self.disk.has_rotted() {
-            // Silent corruption may end a process only in this way: with a request for a restart.
-            self.state().is_disturbed = true;
         }
         self.end(match result {
             Err(rqlite::node::Error::Canceled(_)) => Ok(()),

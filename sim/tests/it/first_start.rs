@@ -81,3 +81,20 @@ fn a_new_cluster_is_ready_only_with_its_settings() {
         assert_eq!(answer["results"][0]["values"][0][0], 1);
     });
 }
+
+/// The node may stop at once, because it has no database that could be repaired. Its next start makes a new one.
+#[test]
+fn a_first_start_whose_write_is_misdirected_starts_again() {
+    for after in 0..4 {
+        script::machines(["n1", "n2"], move |mut nodes| async move {
+            script::form(&mut nodes[..1]).await;
+            let [first, joiner] = &mut nodes;
+            joiner.disk.misdirect(Path::new("/data/db/"), after);
+            joiner.join(first).await;
+            sleep(Duration::from_secs(1)).await;
+            assert!(joiner.disk.has_rotted(), "write {after}");
+            joiner.join(first).await;
+            joiner.wait_for_values(&[1]).await;
+        });
+    }
+}

@@ -48,6 +48,11 @@ impl Machine {
         self.main_file().is_some_and(|path| self.disk.is_rotten(&path))
     }
 
+    /// Whether the node sees a wrong byte in the empty database of its first start, which `db.state` doesn't name yet.
+    pub(super) fn has_damaged_first_database(&self) -> bool {
+        self.main_file().is_none() && self.disk.is_rotten(&Paths::new(Path::new(DATA)).main(1))
+    }
+
     /// Whether the node sees a wrong byte in the checksums of a main file. Its process caches those bytes, and then
     /// refuses the correct pages to the harness too.
     pub(super) fn has_damaged_checksums(&self) -> bool {
