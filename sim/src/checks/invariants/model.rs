@@ -52,7 +52,7 @@ struct Model<'a> {
     /// The undos that may have taken effect, and haven't been found in the log yet.
     restores: Vec<(OpId, &'a Target)>,
     /// The earlier states that these undos refer to: `around` has the states before and after an operation, and `at`
-    /// the state at an index.
+    /// the state at an index. Their rowids follow each VACUUM.
     around: BTreeMap<OpId, [Lines; 2]>,
     at: BTreeMap<Index, Lines>,
 }
@@ -214,6 +214,11 @@ impl<'a> Model<'a> {
         let is_vacuum = named.is_none() && now.visible() == result.visible();
         let restore =
             if is_inherited || is_vacuum { None } else { Some(self.find_restore(index, named, &now, &result)?) };
+        if is_vacuum {
+            for state in self.around.values_mut().flatten().chain(self.at.values_mut()) {
+                *state = undo::renumbered(state, [&now, &result]);
+            }
+        }
         let is_whole = is_inherited || matches!(restore, Some((_, Target::Database(_))));
         let is_captured = restore.is_some() && !is_whole && now.only(&["schema"]) == result.only(&["schema"]);
         if !is_captured {

@@ -3,7 +3,7 @@
 //!
 //! Source: `docs/guide/time-travel-and-undo.md`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use generator::lines::Lines;
 use serde_json::Value;
@@ -64,6 +64,27 @@ pub fn check(target: &Target, [before, after, now, result]: [&Lines; 4], answer:
 pub fn as_planned([before, after, sent, now]: [&Lines; 4]) -> Lines {
     let is_rewritten = |line: &str| sent.count(line) == before.count(line) && now.count(line) != sent.count(line);
     after.iter().chain(after.step_to(before).iter().filter(|(line, _)| is_rewritten(line))).collect()
+}
+
+/// Returns an earlier `state` with the rowids that a VACUUM has given its rows. `around` has the states before and after
+/// that VACUUM, which keeps the order of each table's rows.
+///
+/// The checks recognise a changed row by its rowid. With the old rowids, they would take one row for another.
+pub fn renumbered(state: &Lines, around: [&Lines; 2]) -> Lines {
+    let split = |line: &str| {
+        let (values, rowid) = line.rsplit_once('@').filter(|_| line.starts_with("row|"))?;
+        Some((values.to_string(), (table_of(line).to_string(), rowid.parse::<i64>().ok()?)))
+    };
+    let rowids = |lines: &Lines| BTreeSet::from_iter(lines.iter().filter_map(|(line, _)| Some(split(&line)?.1)));
+    let [old, new] = around.map(rowids);
+    let moves = BTreeMap::from_iter(old.into_iter().zip(new));
+    let renumber = |line: String| match split(&line) {
+        Some((values, old)) if moves.contains_key(&old) => format!("{values}@{}", moves[&old].1),
+        // The row was deleted before the VACUUM, and another one may have its rowid now. 0 stands for no rowid.
+        Some((_, (_, rowid))) if rowid != 0 => format!("{line} gone"),
+        _ => line,
+    };
+    state.iter().map(|(line, count)| (renumber(line), count)).collect()
 }
 
 /// Returns the search results that a document of the undone write has in common with a later document under the same
@@ -131,6 +152,20 @@ mod tests {
         let check = |result| check(&Target::Write(1, 0), [&before, &after, &now, &rows(result)], None);
         assert_eq!(check(&["4|b@1", "3|a@2"]), Ok(()));
         assert!(check(&["4|a@1", "3|a@2"]).is_err() && check(&["4|b@1"]).is_err());
+    }
+
+    /// The same lines as if a later write had copied the mistake's row, and changed the original.
+    #[test]
+    fn a_row_is_not_taken_for_the_one_that_had_its_rowid_before_a_vacuum() {
+        let rows = |rows: &[&str]| rows.iter().map(|row| (format!("row|t|{row}"), 1)).collect::<Lines>();
+        let (unvacuumed, now) = (rows(&["1|later@1", "2|wrong@2"]), rows(&["1|later@2", "2|wrong@3"]));
+        let earlier = [rows(&["1|a@1", "2|old@2", "3|b@3"]), rows(&["1|a@1", "2|wrong@2", "3|b@3"])];
+        let [before, after] = earlier.map(|state| renumbered(&state, [&unvacuumed, &now]));
+        assert_eq!(before, rows(&["1|a@2", "2|old@3", "3|b@3 gone"]));
+        let complete = json!({"complete": true});
+        let check = |result| check(&Target::Write(1, 0), [&before, &after, &now, &rows(result)], Some(&complete));
+        assert_eq!(check(&["1|later@2", "2|old@3"]), Ok(()));
+        assert!(check(&["1|later@2", "2|wrong@3"]).is_err() && check(&["1|a@2", "2|old@3"]).is_err());
     }
 
     #[test]
