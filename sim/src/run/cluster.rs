@@ -145,7 +145,9 @@ impl Clusters {
         let has_lost = self.store.as_ref().is_some_and(|store| !store.lost().is_empty());
         if self.all.borrow()[0].options.scenario.is_none() {
             let has_lag = self.all.borrow()[0].options.storage.as_ref().is_some_and(|storage| storage.lag_ms > 0);
-            self.log.warnings().iter().try_for_each(|warning| warnings::check(warning, has_lost, has_lag))?;
+            let has_rotted = self.all.borrow().iter().flat_map(|it| &it.machines).any(|it| it.disk.has_rotted());
+            let causes = warnings::Causes { has_lost, has_lag, has_rotted };
+            self.log.warnings().iter().try_for_each(|warning| warnings::check(warning, causes))?;
         }
         if let Some(Standby { shared, .. }) = self.standby.borrow().as_deref() {
             shared.history().violation().map_or(Ok(()), Err)?;

@@ -6,14 +6,26 @@
 /// Phrases with which nodes warn of corrupt objects in the object store.
 const DAMAGE: [&str; 2] = ["is damaged", "can't be decrypted"];
 
-/// Checks a warning in a node's log. `has_lost` says whether the simulation has removed or corrupted objects in the
-/// object store. If its listings lag behind (`has_lag`), an object may seem to be missing for a moment.
-pub fn check(warning: &str, has_lost: bool, has_lag: bool) -> Result<(), String> {
+/// The faults of a run that justify a warning.
+#[derive(Clone, Copy, Default)]
+pub struct Causes {
+    /// The simulation has removed or corrupted objects in the object store.
+    pub has_lost: bool,
+    /// The listings of the object store lag behind, so an object may seem to be missing for a moment.
+    pub has_lag: bool,
+    /// A node's disk has silently corrupted a file.
+    pub has_rotted: bool,
+}
+
+/// Checks a warning in a node's log.
+pub fn check(warning: &str, Causes { has_lost, has_lag, has_rotted }: Causes) -> Result<(), String> {
     // Warnings of a corrupt database are checked elsewhere: when a node reports corruption, its `Machine` checks that
     // the disk really has some.
     let is_about_database = warning.contains("database is damaged") || warning.contains(".sqlite-wal is damaged");
-    // The files of the recent past aren't fsynced, so a power failure can damage them.
-    let is_local = is_about_database || warning.ends_with(".run is damaged");
+    // The recent past doesn't fsync its runs, so a power failure can damage them. It also keeps replaced databases,
+    // with any corruption that nobody had found in them.
+    let is_about_past = warning.contains("/past/") && (has_rotted || warning.ends_with(".run is damaged"));
+    let is_local = is_about_database || is_about_past;
     let may_be_stale = has_lag && warning.ends_with("is missing");
     ensure!(
         has_lost || is_local || may_be_stale || !DAMAGE.iter().any(|damage| warning.contains(damage)),
@@ -34,10 +46,15 @@ mod tests {
 
     #[test]
     fn a_false_alarm_is_found() {
-        assert!(check("a.gz is damaged", true, false).is_ok() && check("a.gz is damaged", false, true).is_err());
-        let missing = |has_lag| check("the log archive is damaged: a.gz is missing", false, has_lag);
+        let none = Causes::default();
+        let (lost, rotted) = (Causes { has_lost: true, ..none }, Causes { has_rotted: true, ..none });
+        assert!(check("a.gz is damaged", lost).is_ok() && check("a.gz is damaged", rotted).is_err());
+        assert!(check("a.gz is damaged", Causes { has_lag: true, ..none }).is_err());
+        let replaced = "/data/past/a.sqlite is damaged";
+        assert!(check(replaced, rotted).is_ok() && check(replaced, none).is_err());
+        let missing = |has_lag| check("the log archive is damaged: a.gz is missing", Causes { has_lag, ..none });
         assert!(missing(true).is_ok() && missing(false).is_err());
-        let unknown = |reason| check(&format!("it is unknown whether they were written: {reason}"), true, false);
+        let unknown = |reason| check(&format!("it is unknown whether they were written: {reason}"), lost);
         assert!(unknown("EOF").is_ok() && unknown("store not ready").is_err());
     }
 }
