@@ -54,6 +54,7 @@ use rqlite_base::sql::dump::TextEncoding;
 use rqlite_base::world::{Event, Look, Origin, UnixTime, World};
 use rqlite_db::SqlError;
 use rqlite_db::capture::Capture;
+use rqlite_db::command::LoadCommit;
 use rqlite_db::current::CurrentDatabase;
 use rqlite_db::database::{Condition, Database, Fault, OpenError, Paths};
 use rqlite_db::fingerprint;
@@ -448,6 +449,14 @@ impl Machine {
     /// the commit would stop the node.
     pub fn stage(&mut self, load_id: u64) -> Result<(), StageError> {
         self.load.as_mut().filter(|load| load.id == load_id).ok_or(StageError::NoSuchLoad)?.prepare(&*self.world.disk)
+    }
+
+    /// Returns the term in which `commit` is sure to find its load open and complete: that of the last applied entry.
+    /// The leader of that term doesn't abort a load that it is sending, but the leader of any later term may.
+    pub fn term_for_commit(&self, commit: &LoadCommit) -> Result<u64, Refusal> {
+        let load = self.load.as_ref().filter(|load| load.id == commit.load_id);
+        let (load, last) = load.zip(self.applied.last_applied).ok_or(Refusal::NoSuchLoad)?;
+        if load.is_complete(commit.size, commit.crc32c) { Ok(last.leader_id.term) } else { Err(Refusal::LoadDamaged) }
     }
 
     /// Updates what [`Machine::observed`] shows. `command` is the last entry that held a command, and the time when it

@@ -6,11 +6,15 @@ use std::time::Duration;
 
 use bucket::Outcome;
 use serde_json::json;
+use sim::nemesis::lasting::LastingFault;
 
 use crate::script::{self, BACKUP, CALL_TIMEOUT, NAME, Scene, hand_over};
 
 /// Enough for the database to cross the simulated network twice.
 const TRANSFER_TIME: Duration = Duration::from_secs(90);
+
+/// How much of a load one log entry holds.
+const CHUNK_BYTES: usize = 512 << 10;
 
 /// Returns a database of more than 16 MiB that isn't in WAL mode.
 fn large_database() -> Vec<u8> {
@@ -115,5 +119,43 @@ fn a_round_from_an_earlier_term_does_not_give_up_at_a_load_that_is_archived() {
         first.write().await;
         let after = first.wait_for_archive().await;
         assert!(after.starts_with(timeline), "{after} doesn't continue {timeline}");
+    });
+}
+
+/// The leader waits for a silent voter before it commits a load. Meanwhile another leader aborts that load, and the first
+/// one is elected again. Its commit would have no effect, but the archive would need a base backup for it.
+#[test]
+fn a_load_that_another_leader_has_aborted_leaves_no_gap() {
+    script::with_store("0..1", async |scene: Scene| {
+        let settings = scene.settings(true, NAME, &json!({"interval": "never", "history": {"every": "1s"}}));
+        let mut nodes = scene.start_three(&settings, BACKUP).await;
+        nodes[0].write().await;
+        let leader = nodes.iter().position(script::Node::leads).expect("there is a leader");
+        nodes.rotate_left(leader);
+        nodes[0].end_invariants();
+        let before = nodes[0].wait_for_archive().await;
+        let timeline = before.split('/').next().unwrap();
+        nodes[2].afflict(LastingFault::Frozen, &nodes);
+        let [mut first, mut second, _third] = nodes;
+
+        let database = large_database();
+        let applied = async |node: &mut script::Node| node.status("store.raft.applied_index").await.as_u64().unwrap();
+        let last_chunk = applied(&mut first).await + 1 + database.len().div_ceil(CHUNK_BYTES) as u64;
+        let mut loader = first.another_client();
+        let (answer, ()) = tokio::join!(loader.post("/db/load", database, TRANSFER_TIME), async {
+            while applied(&mut second).await < last_chunk {
+                tokio::time::sleep(Duration::from_millis(50)).await;
+            }
+            tokio::time::sleep(Duration::from_millis(500)).await;
+            hand_over(&mut first.client, second.name()).await;
+            tokio::time::sleep(Duration::from_millis(1500)).await;
+            hand_over(&mut second.client, first.name()).await;
+        });
+
+        first.write().await;
+        let after = first.wait_for_archive().await;
+        assert!(after.starts_with(timeline), "{after} doesn't continue {timeline}");
+        let answer = answer.expect("the node answers");
+        assert_eq!((answer.status, answer.text().trim()), (503, "leader not found"));
     });
 }

@@ -28,7 +28,7 @@ use crate::lifecycle::fatal::Fatal;
 use crate::membership::members::Members;
 
 use crate::past::archive::Archive;
-use crate::statements::proposer::Proposer;
+use crate::statements::proposer::{Proposer, Sender};
 use crate::statements::write_lock::Hold;
 use crate::upkeep::checkpoint::{Checkpointer, Purge};
 use crate::upkeep::damage::Damage;
@@ -256,7 +256,7 @@ impl Loads {
         let path = file.path().to_path_buf();
         self.raft.machine.call(move |machine| machine.add_spool(Spool { id, file })).await;
         let begin = Kind::LoadBegin(LoadBegin { size, spool: id, content: received.content.into() });
-        let answer = match self.propose(begin, Limits::default()).await {
+        let answer = match self.propose(begin).await {
             Ok(Proposed { index, response: Response::Done }) => self.send(index, path, received).await.map(|()| index),
             Ok(_) => Err(Error::LoadAlreadyInProgress),
             // The first entry may still be committed, but the load's final entry will never follow. The client may
@@ -295,11 +295,19 @@ impl Loads {
         hold: Option<Hold>,
     ) -> Result<(Option<Executed>, u64), Error> {
         let LoadCommit { load_id, is_archived_as_base, .. } = commit;
+        // The log must not get a commit that finds its load aborted: the archive would need a base backup of a state
+        // that never existed.
+        let checked = commit.clone();
+        let term = match self.raft.machine.call(move |machine| machine.term_for_commit(&checked)).await {
+            Ok(term) => term,
+            Err(Refusal::NoSuchLoad) => return Err(Error::LeaderNotFound),
+            Err(refusal) => return Err(self.abort(load_id, Error::LoadRefused(refusal.to_string().into())).await),
+        };
         let limits = self.proposer.load_limits();
         self.world.chaos.note(Event::LoadCommitProposed);
         let committed = async move {
             let _turn = if hold.is_some() { None } else { self.proposer.write_lock.share().await };
-            self.propose_end(load_id, Kind::LoadCommit(commit), limits).await
+            self.propose_end(load_id, Some(term), Kind::LoadCommit(commit), limits).await
         };
         let answer = match committed.await {
             Ok(Proposed { response: Response::Done, index }) => (None, index),
@@ -380,7 +388,7 @@ impl Loads {
     /// Aborts an open load, and returns the error for the client. If the abort fails, a leader aborts the load later.
     pub(crate) async fn abort(&self, load_id: u64, error: Error) -> Error {
         let abort = Kind::LoadAbort(LoadAbort { load_id, reason: error.to_string() });
-        match self.propose_end(load_id, abort, Limits::default()).await {
+        match self.propose_end(load_id, None, abort, Limits::default()).await {
             Ok(_) => error,
             Err(Error::Stopped(why)) => Error::Stopped(why),
             Err(_) => Error::LeaderNotFound,
@@ -390,16 +398,23 @@ impl Loads {
     /// Proposes the entry that commits or aborts a load. If that fails, for example in a moment without a quorum, the
     /// load may still be open, and would block all later loads. This process then disowns the load, so that the
     /// leader's periodic check aborts it (`src/store/leadership/leader.rs`).
-    async fn propose_end(&self, load_id: u64, kind: Kind, limits: Limits) -> Result<Proposed, Error> {
-        let proposed = self.propose(kind, limits).await;
+    async fn propose_end(
+        &self,
+        load_id: u64,
+        term: Option<u64>,
+        kind: Kind,
+        limits: Limits,
+    ) -> Result<Proposed, Error> {
+        let sender = Sender { term, ..self.author.as_ref().into() };
+        let proposed = self.proposer.propose_for(sender, kind, limits).await;
         if proposed.is_err() {
             self.raft.machine.call(move |machine| machine.disown_load(load_id)).await;
         }
         proposed
     }
 
-    fn propose(&self, kind: Kind, limits: Limits) -> impl Future<Output = Result<Proposed, Error>> {
-        self.proposer.propose_for(self.author.as_ref().into(), kind, limits)
+    fn propose(&self, kind: Kind) -> impl Future<Output = Result<Proposed, Error>> {
+        self.proposer.propose_for(self.author.as_ref().into(), kind, Limits::default())
     }
 }
 

@@ -18,7 +18,7 @@ use crate::transfers::upload::{BodyKind, Copies, HEADER, body_kind};
 use crate::{Error, draw_id};
 use rqlite_base::world::{Lane, spawn};
 use rqlite_db::check;
-use rqlite_db::command::{Boot, Kind, Limits, LoadContent};
+use rqlite_db::command::{Boot, Kind, LoadContent};
 use rqlite_db::temporary::TemporaryFile;
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::load::Spool;
@@ -96,7 +96,7 @@ impl Loads {
         self.raft.machine.call(move |machine| machine.add_spool(Spool { id: spool, file })).await;
         let _no_joins = self.members.join_lock.lock().await;
         let boot = Kind::Boot(Boot { spool, incarnation: draw_id(&self.world), sha256 });
-        let index = match self.propose(boot, Limits::default()).await {
+        let index = match self.propose(boot).await {
             Ok(Proposed { index, response: Response::Done }) => index,
             Ok(Proposed { response: Response::Refused(Refusal::LoadInProgress), .. }) => {
                 return Err(Error::LoadAlreadyInProgress);
