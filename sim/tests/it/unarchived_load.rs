@@ -1,4 +1,4 @@
-//! A large load while the object store is away. A leader that has never had the loaded state archives it afterwards.
+//! The log archive stores a large load as a base backup. Its timeline must continue even if the leader changes first.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,16 +25,21 @@ fn large_database() -> Vec<u8> {
     sim::database::images::copy_of(&database).unwrap()
 }
 
+/// Starts three nodes with a log archive, and writes once. Returns them with the leader first.
+async fn start(scene: &Scene) -> [script::Node; 3] {
+    let settings = scene.settings(true, NAME, &json!({"interval": "never", "history": {"every": "1s"}}));
+    let mut nodes = scene.start_three(&settings, BACKUP).await;
+    nodes[0].write().await;
+    let leader = nodes.iter().position(script::Node::leads).expect("there is a leader");
+    nodes.rotate_left(leader);
+    nodes[0].end_invariants();
+    nodes
+}
+
 #[test]
 fn a_leader_that_has_got_a_snapshot_archives_the_load_before_it() {
     script::with_store("0..1", async |scene: Scene| {
-        let settings = scene.settings(true, NAME, &json!({"interval": "never", "history": {"every": "1s"}}));
-        let mut nodes = scene.start_three(&settings, BACKUP).await;
-        nodes[0].write().await;
-        let leader = nodes.iter().position(script::Node::leads).expect("there is a leader");
-        nodes.rotate_left(leader);
-        let [mut first, _second, mut third] = nodes;
-        first.end_invariants();
+        let [mut first, _second, mut third] = start(&scene).await;
         third.kill().await;
         for _ in 0..3 {
             first.write().await;
@@ -75,13 +80,7 @@ fn a_leader_that_has_got_a_snapshot_archives_the_load_before_it() {
 #[test]
 fn a_round_from_an_earlier_term_does_not_give_up_at_a_load_that_is_archived() {
     script::with_store("0..1", async |scene: Scene| {
-        let settings = scene.settings(true, NAME, &json!({"interval": "never", "history": {"every": "1s"}}));
-        let mut nodes = scene.start_three(&settings, BACKUP).await;
-        nodes[0].write().await;
-        let leader = nodes.iter().position(script::Node::leads).expect("there is a leader");
-        nodes.rotate_left(leader);
-        let [mut first, mut second, _third] = nodes;
-        first.end_invariants();
+        let [mut first, mut second, _third] = start(&scene).await;
         let before = first.wait_for_archive().await;
         let timeline = before.split('/').next().unwrap();
 
@@ -127,12 +126,7 @@ fn a_round_from_an_earlier_term_does_not_give_up_at_a_load_that_is_archived() {
 #[test]
 fn a_load_that_another_leader_has_aborted_leaves_no_gap() {
     script::with_store("0..1", async |scene: Scene| {
-        let settings = scene.settings(true, NAME, &json!({"interval": "never", "history": {"every": "1s"}}));
-        let mut nodes = scene.start_three(&settings, BACKUP).await;
-        nodes[0].write().await;
-        let leader = nodes.iter().position(script::Node::leads).expect("there is a leader");
-        nodes.rotate_left(leader);
-        nodes[0].end_invariants();
+        let mut nodes = start(&scene).await;
         let before = nodes[0].wait_for_archive().await;
         let timeline = before.split('/').next().unwrap();
         nodes[2].afflict(LastingFault::Frozen, &nodes);

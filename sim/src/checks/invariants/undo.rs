@@ -154,7 +154,7 @@ mod tests {
         assert!(check(&["4|a@1", "3|a@2"]).is_err() && check(&["4|b@1"]).is_err());
     }
 
-    /// The same lines as if a later write had copied the mistake's row, and changed the original.
+    /// With the old rowids, it would look as if a later write had copied the mistake's row and changed the original.
     #[test]
     fn a_row_is_not_taken_for_the_one_that_had_its_rowid_before_a_vacuum() {
         let rows = |rows: &[&str]| rows.iter().map(|row| (format!("row|t|{row}"), 1)).collect::<Lines>();

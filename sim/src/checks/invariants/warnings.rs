@@ -24,7 +24,8 @@ pub fn check(warning: &str, Causes { has_lost, has_lag, has_rotted }: Causes) ->
     let is_about_database = warning.contains("database is damaged") || warning.contains(".sqlite-wal is damaged");
     // The recent past doesn't fsync its runs, so a power failure can damage them. It also keeps replaced databases,
     // with any corruption that nobody had found in them.
-    let is_about_past = warning.contains("/past/") && (has_rotted || warning.ends_with(".run is damaged"));
+    let may_be_damaged = warning.ends_with(".run is damaged") || has_rotted && warning.ends_with(".sqlite is damaged");
+    let is_about_past = warning.contains("/past/") && may_be_damaged;
     let is_local = is_about_database || is_about_past;
     let may_be_stale = has_lag && warning.ends_with("is missing");
     ensure!(
@@ -52,6 +53,7 @@ mod tests {
         assert!(check("a.gz is damaged", Causes { has_lag: true, ..none }).is_err());
         let replaced = "/data/past/a.sqlite is damaged";
         assert!(check(replaced, rotted).is_ok() && check(replaced, none).is_err());
+        assert!(check("cannot read /data/past/a.run, and a.gz is damaged", rotted).is_err());
         let missing = |has_lag| check("the log archive is damaged: a.gz is missing", Causes { has_lag, ..none });
         assert!(missing(true).is_ok() && missing(false).is_err());
         let unknown = |reason| check(&format!("it is unknown whether they were written: {reason}"), lost);
