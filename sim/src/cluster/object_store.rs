@@ -8,7 +8,7 @@
 mod checks;
 mod removals;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -151,6 +151,8 @@ struct StoreFaults {
     main: Mutex<Shared>,
     /// When a node has asked for [`NAME`] or for the [`HEARTBEAT`], for which of them, and what became of that request.
     heads: Mutex<Vec<(SystemTime, String, Outcome)>>,
+    /// The objects about which a node has got a stale answer.
+    stale: Mutex<BTreeSet<String>>,
 }
 
 impl Faults for StoreFaults {
@@ -191,7 +193,10 @@ impl Faults for StoreFaults {
         let reached = match fate {
             Outcome::Refused(_) => Event::ObjectStoreRefused,
             Outcome::ReplyLost => Event::ObjectStoreAnswerLost,
-            Outcome::Stale => Event::ObjectStoreAnswerStale,
+            Outcome::Stale => {
+                self.stale.lock().insert(key.into());
+                Event::ObjectStoreAnswerStale
+            }
             Outcome::Never => {
                 // If its first base backup fails, the leader backs off for as long as the attempt took
                 // (`FIRST_BACKOFF_FACTOR`). Any request may be part of that attempt, which waits for the lineage record
@@ -228,6 +233,7 @@ impl Store {
             burst: Mutex::new(0),
             main: shared.clone().into(),
             heads: Mutex::default(),
+            stale: Mutex::default(),
         });
         let objects = Objects::with(faults.clone());
         objects.put(BUCKET, OTHER.0, OTHER.1, BTreeMap::new());
@@ -379,6 +385,11 @@ impl Store {
     /// Returns the names of the objects that [`Store::lose_objects`] has hit.
     pub fn lost(&self) -> Vec<String> {
         self.lost.lock().clone()
+    }
+
+    /// Returns the names of the objects about which a node has got a stale answer.
+    pub fn stale(&self) -> Vec<String> {
+        self.faults.stale.lock().iter().cloned().collect()
     }
 
     /// The names that were given, and that no client has tried to remove.

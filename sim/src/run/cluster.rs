@@ -146,7 +146,8 @@ impl Clusters {
         if self.all.borrow()[0].options.scenario.is_none() {
             let has_lag = self.all.borrow()[0].options.storage.as_ref().is_some_and(|storage| storage.lag_ms > 0);
             let has_rotted = self.all.borrow().iter().flat_map(|it| &it.machines).any(|it| it.disk.has_rotted());
-            let causes = warnings::Causes { has_lost, has_lag, has_rotted };
+            let stale = self.store.as_ref().map(|store| store.stale()).unwrap_or_default();
+            let causes = warnings::Causes { has_lost, has_lag, stale: &stale, has_rotted };
             self.log.warnings().iter().try_for_each(|warning| warnings::check(warning, causes))?;
         }
         if let Some(Standby { shared, .. }) = self.standby.borrow().as_deref() {

@@ -8,17 +8,19 @@ const DAMAGE: [&str; 2] = ["is damaged", "can't be decrypted"];
 
 /// The faults of a run that justify a warning.
 #[derive(Clone, Copy, Default)]
-pub struct Causes {
+pub struct Causes<'a> {
     /// The simulation has removed or corrupted objects in the object store.
     pub has_lost: bool,
     /// The listings of the object store lag behind, so an object may seem to be missing for a moment.
     pub has_lag: bool,
+    /// The objects about which the object store has given a stale answer. A new object is missing in such an answer.
+    pub stale: &'a [String],
     /// A node's disk has silently corrupted a file.
     pub has_rotted: bool,
 }
 
 /// Checks a warning in a node's log.
-pub fn check(warning: &str, Causes { has_lost, has_lag, has_rotted }: Causes) -> Result<(), String> {
+pub fn check(warning: &str, Causes { has_lost, has_lag, stale, has_rotted }: Causes<'_>) -> Result<(), String> {
     // Warnings of a corrupt database are checked elsewhere: when a node reports corruption, its `Machine` checks that
     // the disk really has some.
     let is_about_database = warning.contains("database is damaged") || warning.contains(".sqlite-wal is damaged");
@@ -27,7 +29,8 @@ pub fn check(warning: &str, Causes { has_lost, has_lag, has_rotted }: Causes) ->
     let may_be_damaged = warning.ends_with(".run is damaged") || has_rotted && warning.ends_with(".sqlite is damaged");
     let is_about_past = warning.contains("/past/") && may_be_damaged;
     let is_local = is_about_database || is_about_past;
-    let may_be_stale = has_lag && warning.ends_with("is missing");
+    let is_missing = warning.trim_end_matches("; trying again").ends_with("is missing");
+    let may_be_stale = is_missing && (has_lag || stale.iter().any(|name| warning.contains(&format!("{name},"))));
     ensure!(
         has_lost || is_local || may_be_stale || !DAMAGE.iter().any(|damage| warning.contains(damage)),
         "warnings: no object is lost: {warning}"
@@ -56,6 +59,9 @@ mod tests {
         assert!(check("cannot read /data/past/a.run, and a.gz is damaged", rotted).is_err());
         let missing = |has_lag| check("the log archive is damaged: a.gz is missing", Causes { has_lag, ..none });
         assert!(missing(true).is_ok() && missing(false).is_err());
+        let denied = "the log archive is damaged: a.gz, with the log from entry 7 on, is missing; trying again";
+        let after_stale = |name: &str| check(denied, Causes { stale: &[name.into()], ..none });
+        assert!(after_stale("a.gz").is_ok() && after_stale("b.gz").is_err());
         let unknown = |reason| check(&format!("it is unknown whether they were written: {reason}"), lost);
         assert!(unknown("EOF").is_ok() && unknown("store not ready").is_err());
     }
