@@ -442,6 +442,11 @@ impl RoleWatcher {
         self.1.find_in(state.committed_membership_config.membership()).is_some()
     }
 
+    /// Returns the last committed membership.
+    pub fn committed_members(&self) -> Arc<StoredMembership> {
+        self.0.borrow_watched().committed_membership_config.clone()
+    }
+
     /// Whether this node may stand for election. A voter may until its removal is committed: the others may lack that
     /// entry and still need its vote, which it refuses them because its own log is longer.
     pub(crate) fn may_stand(&self) -> bool {

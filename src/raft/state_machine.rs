@@ -7,7 +7,7 @@ use std::{io, iter};
 use futures::{FutureExt, Stream, StreamExt};
 use openraft::storage::{EntryResponder, RaftLogReader, RaftLogStorage, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
-use openraft::{EntryPayload, LogIdOptionExt, OptionalSend};
+use openraft::{LogIdOptionExt, OptionalSend};
 use tokio::sync::{Mutex, Notify};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -255,12 +255,6 @@ type Entries = Vec<EntryResponder<TypeConfig>>;
 fn apply(machine: &mut Machine, batch: Entries) -> Result<(Entries, DiskSpace), Fault> {
     let (mut entries, responders): (Vec<_>, Vec<_>) =
         batch.into_iter().map(|(entry, responder)| ((entry, responder.is_some()), responder)).unzip();
-    for (entry, _) in &entries {
-        if let EntryPayload::Membership(members) = &entry.payload {
-            let ids: Vec<&str> = members.nodes().map(|(id, _)| id.as_str()).collect();
-            machine.world.chaos.committed_members(entry.log_id.index, &ids);
-        }
-    }
     let mut done = 0;
     let mut responders = responders.into_iter();
     let mut space = DiskSpace::Enough;

@@ -46,8 +46,8 @@ pub trait Chaos: Send + Sync {
     /// Called before an entry is appended to the log. `previous` is the term of the preceding entry.
     fn appended(&self, _index: u64, _term: u64, _previous: Option<u64>, _payload: &[u8]) {}
 
-    /// Called with the ids of all members when the node learns that the entry at `index`, which changes them, is
-    /// committed. Unlike [`Chaos::applied`], it is also called by a node that skips entries.
+    /// Called with the ids of all members when a leader knows that the entry at `index`, which changes them, is
+    /// committed. That may be long before any node has applied it.
     fn committed_members(&self, _index: u64, _ids: &[&str]) {}
 
     /// Called after a batch of changes to the log. If the node restarted now, the index after its last entry would have

@@ -22,11 +22,12 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Prepares this node to lead in each term in which it is elected, and aborts abandoned loads while it leads. Returns
 /// when Raft stops.
 pub async fn watch(store: Store) {
-    tokio::join!(report_terms(&store.parts), lead(&store.parts));
+    tokio::join!(report(&store.parts), lead(&store.parts));
 }
 
-/// Tells the simulation in which terms this node leads. Unlike [`lead`], this never waits, so it misses no term.
-async fn report_terms(parts: &Parts) {
+/// Tells the simulation in which terms this node leads, and which members it has committed. Unlike [`lead`], this never
+/// waits, so it misses no term.
+async fn report(parts: &Parts) {
     let mut changes = parts.raft.watch_role();
     let mut reported = None;
     loop {
@@ -35,6 +36,11 @@ async fn report_terms(parts: &Parts) {
             parts.world.chaos.leads(term);
         }
         reported = led;
+        let members = changes.committed_members();
+        if let Some(entry) = led.and(*members.log_id()) {
+            let ids: Vec<&str> = members.nodes().map(|(id, _)| id.as_str()).collect();
+            parts.world.chaos.committed_members(entry.index, &ids);
+        }
         if !changes.next().await {
             return;
         }
