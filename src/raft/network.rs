@@ -7,7 +7,7 @@
 //! The timeouts here only serve to detect a dead connection. They are far longer than the timeouts that openraft
 //! suggests, because a late answer is still useful, and a new connection costs three round trips.
 
-pub(crate) mod elsewhere;
+pub mod elsewhere;
 
 mod spare;
 

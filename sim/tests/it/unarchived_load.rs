@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bucket::Outcome;
-use serde_json::json;
+use serde_json::{Value, json};
 use sim::nemesis::lasting::LastingFault;
 
 use crate::script::{self, BACKUP, CALL_TIMEOUT, NAME, Scene, hand_over};
@@ -36,42 +36,65 @@ async fn start(scene: &Scene) -> [script::Node; 3] {
     nodes
 }
 
+/// Makes a leader of a node that has got a snapshot instead of a load, which the object store still refuses. Returns the
+/// nodes with that leader last, the timeline, and the index of the load.
+async fn lead_after_snapshot(scene: &Scene) -> ([script::Node; 3], String, Value) {
+    let [mut first, second, mut third] = start(scene).await;
+    third.kill().await;
+    for _ in 0..3 {
+        first.write().await;
+    }
+    let before = first.wait_for_archive().await;
+    let timeline = before.split('/').next().unwrap();
+    // The log is kept for a follower until it has been away for a while.
+    tokio::time::sleep(Duration::from_secs(40)).await;
+
+    scene.decide(|what, key| (what == "PutObject" && key.contains("/pages/")).then_some(Outcome::Refused(400)));
+    let answer = first.client.post("/db/load", large_database(), TRANSFER_TIME).await.unwrap();
+    assert_eq!(answer.status, 200, "{}", answer.text());
+    let loaded = first.status("store.db_applied_index").await;
+    first.rows = vec!["loaded".into()];
+    first.write().await;
+    first.client.post("/snapshot?trailing_logs=1", "", CALL_TIMEOUT).await.unwrap();
+    // Raft postpones the purge while it tries to send these entries.
+    let purged = async |client: &mut _| {
+        script::page(client, "/status?key=store.raft.bolt.first").await.filter(|first| *first != 0)
+    };
+    first.wait_for("the purge of the log", purged).await;
+    third.start().await;
+    tokio::time::sleep(TRANSFER_TIME).await;
+    hand_over(&mut first.client, third.name()).await;
+    assert_eq!(script::get(&mut third.client, "/debug/vars").await["store"]["num_restores"], 1);
+    first.start().await;
+    script::retry_get(&mut first.client, "/readyz").await;
+    ([first, second, third], timeline.into(), loaded)
+}
+
 #[test]
 fn a_leader_that_has_got_a_snapshot_archives_the_load_before_it() {
     script::with_store("0..1", async |scene: Scene| {
-        let [mut first, _second, mut third] = start(&scene).await;
-        third.kill().await;
-        for _ in 0..3 {
-            first.write().await;
-        }
-        let before = first.wait_for_archive().await;
-        let timeline = before.split('/').next().unwrap();
-        // The log is kept for a follower until it has been away for a while.
-        tokio::time::sleep(Duration::from_secs(40)).await;
-
-        scene.decide(|what, key| (what == "PutObject" && key.contains("/pages/")).then_some(Outcome::Refused(400)));
-        let answer = first.client.post("/db/load", large_database(), TRANSFER_TIME).await.unwrap();
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        let loaded = first.status("store.db_applied_index").await;
-        first.rows = vec!["loaded".into()];
-        first.write().await;
-        first.client.post("/snapshot?trailing_logs=1", "", CALL_TIMEOUT).await.unwrap();
-        // Raft postpones the purge while it tries to send these entries.
-        let purged = async |client: &mut _| {
-            script::page(client, "/status?key=store.raft.bolt.first").await.filter(|first| *first != 0)
-        };
-        first.wait_for("the purge of the log", purged).await;
-        third.start().await;
-        tokio::time::sleep(TRANSFER_TIME).await;
-        hand_over(&mut first.client, third.name()).await;
-        assert_eq!(script::get(&mut third.client, "/debug/vars").await["store"]["num_restores"], 1);
-        first.start().await;
-        script::retry_get(&mut first.client, "/readyz").await;
+        let ([_first, _second, mut leader], timeline, loaded) = lead_after_snapshot(&scene).await;
         scene.decide(|_, _| None);
         tokio::time::sleep(TRANSFER_TIME).await;
 
-        assert!(third.wait_for_archive().await.starts_with(timeline));
+        assert!(leader.wait_for_archive().await.starts_with(&timeline));
         assert_eq!(scene.restored(NAME, &json!({"at": format!("{timeline}/{loaded}")})).await, ["loaded"]);
+    });
+}
+
+/// The leader keeps its quorum over the connections that it has, but for a while it can't ask anybody for the entries.
+#[test]
+fn voters_that_cannot_be_asked_do_not_end_the_timeline() {
+    script::with_store("0..1", async |scene: Scene| {
+        let ([_first, _second, mut leader], timeline, _) = lead_after_snapshot(&scene).await;
+        leader.refuse_connections();
+        scene.decide(|_, _| None);
+        tokio::time::sleep(TRANSFER_TIME).await;
+        leader.allow_connections();
+        tokio::time::sleep(TRANSFER_TIME).await;
+
+        let after = leader.wait_for_archive().await;
+        assert!(after.starts_with(&timeline), "{after} doesn't continue {timeline}");
     });
 }
 

@@ -27,6 +27,24 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// again after all others, on a new connection and with [`READ_TIMEOUT`].
 const FIRST_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The kind of error with which a fetch ends if too few voters have answered.
+const TOO_FEW_ANSWERS: io::ErrorKind = io::ErrorKind::HostUnreachable;
+
+/// Whether `error` leaves open if a voter has the entries, so that a later fetch may succeed.
+pub fn may_be_fetched_later(error: &io::Error) -> bool {
+    error.kind() == TOO_FEW_ANSWERS
+}
+
+/// A voter that is asked for entries.
+#[derive(Clone)]
+struct Asked {
+    target: Target,
+    address: String,
+    /// Whether its log had reached the last entry of this node's snapshot before it was asked. A voter that is still
+    /// behind sends no entries, but that says nothing about the others.
+    has_caught_up: bool,
+}
+
 impl Raft {
     /// Fetches the entries `from..=upto` that the snapshot covers. `known` is the snapshot's last entry. By Raft's log
     /// matching property, a node that has this entry also has the right entries before it.
@@ -51,44 +69,62 @@ impl Raft {
     }
 
     /// Returns the first entries of `from..=upto`, at least one.
+    ///
+    /// The entries count as lost only if a majority of the voters, this node included, is known to lack them. Waiting for
+    /// more answers could take forever, because the other voters may be gone. With fewer, a short failure of the network
+    /// would cost the log archive its timeline.
     async fn fetch_from_voters(&self, from: u64, upto: u64, known: LogId) -> io::Result<VecDeque<Entry>> {
-        let voters: Vec<(Target, String)> = {
+        let (others, voters): (Vec<_>, _) = {
             let state = self.state();
-            let voters = state.followers().filter(|other| other.is_voter);
-            let target = |id, instance| Target { id, instance };
-            voters.map(|it| (target(it.id.clone(), it.node.instance.clone()), it.node.raft_addr.clone())).collect()
+            let others = state.followers().filter(|other| other.is_voter).map(|other| Asked {
+                target: Target { id: other.id.clone(), instance: other.node.instance.clone() },
+                address: other.node.raft_addr.clone(),
+                has_caught_up: other.matched >= Some(known.index),
+            });
+            (others.collect(), state.membership().voter_ids().count())
         };
         let request = proto::ReadLog { from, upto, known: Some((&known).into()) };
-        let entries = ask_in_turn(voters, |(target, address), timeout| {
+        let entries = ask_in_turn(others, |Asked { target, address, .. }, timeout| {
             let request = request.clone();
             async move {
                 let fetched = fetch(&self.network.client, &target, &address, request, timeout).await;
                 fetched.inspect_err(|error| tracing::debug!(%error, "node {} doesn't send log entry {from}", target.id))
             }
         });
-        let entries = entries.await.ok_or_else(|| {
-            io::Error::other(format!("no other voter has log entry {from}, and this node has got a snapshot instead"))
+        let entries = entries.await.map_err(|lacking| {
+            let known_to_lack = 1 + lacking.iter().filter(|voter| voter.has_caught_up).count();
+            let own = format!("this node has got a snapshot instead of log entry {from}");
+            if known_to_lack > voters / 2 {
+                io::Error::other(format!("{own}, and no other voter has sent it"))
+            } else {
+                io::Error::new(TOO_FEW_ANSWERS, format!("{own}, and waits for the other voters to answer"))
+            }
         })?;
         self.network.snapshots.world.chaos.note(Event::ArchiveLogOfAnotherNode);
         Ok(entries)
     }
 }
 
-/// Calls `ask` with one voter after the other and the timeout for that request, until a voter sends entries. Returns
-/// `None` if no voter does. [`FIRST_READ_TIMEOUT`] explains why a voter may be asked twice.
-async fn ask_in_turn<V: Clone, E, F>(voters: Vec<V>, mut ask: impl FnMut(V, Duration) -> F) -> Option<VecDeque<E>>
+/// Calls `ask` with one voter after the other and the timeout for that request, until a voter sends entries. If no voter
+/// does, returns those that have answered without entries. [`FIRST_READ_TIMEOUT`] explains why a voter may be asked twice.
+async fn ask_in_turn<V: Clone, E, F>(
+    voters: Vec<V>,
+    mut ask: impl FnMut(V, Duration) -> F,
+) -> Result<VecDeque<E>, Vec<V>>
 where
     F: Future<Output = Result<VecDeque<E>, peer::Error>>,
 {
     let mut attempts: VecDeque<_> = voters.into_iter().map(|voter| (voter, FIRST_READ_TIMEOUT)).collect();
+    let mut lacking = Vec::new();
     while let Some((voter, timeout)) = attempts.pop_front() {
         match ask(voter.clone(), timeout).await {
-            Ok(entries) if !entries.is_empty() => return Some(entries),
+            Ok(entries) if !entries.is_empty() => return Ok(entries),
+            Ok(_) | Err(peer::Error::Remote(_) | peer::Error::Protocol(_)) => lacking.push(voter),
             Err(peer::Error::Timeout) if timeout < READ_TIMEOUT => attempts.push_back((voter, READ_TIMEOUT)),
-            Ok(_) | Err(_) => {}
+            Err(_) => {}
         }
     }
-    None
+    Err(lacking)
 }
 
 async fn fetch(
@@ -137,8 +173,8 @@ mod tests {
         WithoutEntries,
     }
 
-    /// Returns the voter whose entries arrive, and the seconds that were lost in timeouts.
-    fn asked(voters: &[Voter]) -> (Option<Voter>, u64) {
+    /// Returns the voter whose entries arrive or else those that lack them, and the seconds that were lost in timeouts.
+    fn asked(voters: &[Voter]) -> (Result<Voter, Vec<Voter>>, u64) {
         let mut lost = Duration::ZERO;
         let asking = ask_in_turn(voters.to_vec(), |voter, timeout| {
             std::future::ready(match voter {
@@ -157,16 +193,16 @@ mod tests {
 
     #[test]
     fn a_silent_voter_holds_up_the_next_one_only_briefly() {
-        assert_eq!(asked(&[Voter::Silent, Voter::Quick]), (Some(Voter::Quick), 10));
+        assert_eq!(asked(&[Voter::Silent, Voter::Quick]), (Ok(Voter::Quick), 10));
     }
 
     #[test]
     fn a_slow_voter_gets_more_time_if_no_other_has_the_entries() {
-        assert_eq!(asked(&[Voter::Slow, Voter::WithoutEntries]), (Some(Voter::Slow), 10));
+        assert_eq!(asked(&[Voter::Slow, Voter::WithoutEntries]), (Ok(Voter::Slow), 10));
     }
 
     #[test]
     fn a_silent_voter_is_given_up_after_two_requests() {
-        assert_eq!(asked(&[Voter::Silent, Voter::WithoutEntries]), (None, 70));
+        assert_eq!(asked(&[Voter::Silent, Voter::WithoutEntries]), (Err(vec![Voter::WithoutEntries]), 70));
     }
 }

@@ -45,6 +45,7 @@ use rqlite_raft::types::proto;
 pub use super::logged_file::LoggedFile;
 pub use rqlite_raft::archive::{Archived, Damaged, Decoder};
 pub use rqlite_raft::attestation::IndexedDigest;
+pub use rqlite_raft::network::elsewhere::may_be_fetched_later;
 pub use rqlite_raft::runs::{Run, UNNAMED, is_maintenance};
 
 /// How often a boot or a shutdown checks whether the archive has caught up.
@@ -342,11 +343,18 @@ impl Archive {
         stream::iter(error).chain(elsewhere).chain(here)
     }
 
+    /// Returns the [archived](Self::archived) entry at `index`, or `None` if it is lost. Fails while that is unknown.
+    pub async fn entry(&self, index: u64) -> io::Result<Option<Archived>> {
+        match self.archived(index, index).await.next().await.transpose() {
+            Err(error) if !may_be_fetched_later(&error) => Ok(None),
+            entry => entry,
+        }
+    }
+
     /// Whether this node's log, or another voter's, has the entry at `index` that was proposed in `term`.
-    pub async fn has_entry(&self, term: u64, index: u64) -> bool {
+    pub async fn has_entry(&self, term: u64, index: u64) -> io::Result<bool> {
         let purged = self.raft.state().purged();
-        let is_there = |entry: io::Result<Archived>| entry.is_ok_and(|entry| entry.term == term);
-        purged == Some(log_id(term, index)) || self.archived(index, index).await.next().await.is_some_and(is_there)
+        Ok(purged == Some(log_id(term, index)) || self.entry(index).await?.is_some_and(|entry| entry.term == term))
     }
 
     /// Waits until the archive, if there is one, has everything that was written before the call. After the timeout,

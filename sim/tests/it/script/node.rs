@@ -168,6 +168,11 @@ impl Node {
         self.shared.network.set_refuses_connections(true);
     }
 
+    /// Ends [`Self::refuse_connections`].
+    pub fn allow_connections(&self) {
+        self.shared.network.set_refuses_connections(false);
+    }
+
     /// Returns a client of this node with a connection of its own.
     pub fn another_client(&self) -> Client {
         Client::new(

@@ -24,7 +24,7 @@ use rqlite_base::world::{Event, UnixTime};
 use rqlite_db::page_set::PageSet;
 use rqlite_objects::{Bucket, Labels, Location};
 use rqlite_store::Error;
-use rqlite_store::archive::{ArchiveProgress, BaseBackup, BaseContent, BasePages};
+use rqlite_store::archive::{ArchiveProgress, BaseBackup, BaseContent, BasePages, may_be_fetched_later};
 use rqlite_store::backup::Backup;
 use rqlite_store::points::{DatedEntry, EntryId, TimelineEntry};
 use rqlite_store::timeline::TimelineState;
@@ -267,6 +267,7 @@ impl Archiver {
     ) -> Result<io::Result<()>, RoundError> {
         let (mut base, backup) = match self.store.archive().base_backup_of_load(at.next).await {
             Ok(begun) => begun,
+            Err(why) if may_be_fetched_later(&why) => return Err(why.into()),
             Err(why) => return Ok(Err(why)),
         };
         // The timeline may have got its name only after the load.

@@ -1,7 +1,6 @@
 //! Finds out where a leader continues the archive: after the end of the timeline if the cluster's log has its last
 //! entry, and otherwise in a new timeline.
 
-use futures::StreamExt;
 use tokio::time::sleep;
 
 use super::archiver::{ArchiveMemory, Archiver, TimelineCursor, place_of};
@@ -156,7 +155,7 @@ impl Archiver {
             segments.extend(end.last_segment.filter(|segment| Some(segment.index) > listed));
         }
         let is_ours = if segments.is_empty() {
-            self.store.archive().has_entry(base.term, base.index).await
+            self.store.archive().has_entry(base.term, base.index).await?
         } else {
             self.advance(bucket, &segments, &mut at).await?
         };
@@ -208,8 +207,7 @@ impl Archiver {
         let Some(last) = last else { return Ok(false) };
         at.next = last.index + 1;
         at.time = last.time().unwrap_or(at.time);
-        let ours = self.store.archive().archived(last.index, last.index).await.next().await;
-        let Some(Ok(ours)) = ours else { return Ok(false) };
+        let Some(ours) = self.store.archive().entry(last.index).await? else { return Ok(false) };
         if ours != last {
             let place = place_of(&at.timeline)?;
             let disown: Change<'_> = &|record, leader| {
