@@ -67,8 +67,9 @@ impl Store {
         let kept = was_handed_over
             || uploads::newest(&backups, 1 + usize::from(self.storage.is_timestamped)).iter().all(is_kept);
         let replacement = backups.iter().find(|(name, _)| name == NAME);
-        let needs_copy = replacement.is_some_and(|(_, first)| !self.was_written_blindly(NAME, first));
-        if options.origin == Origin::Store && !is_neighbour && needs_copy && !self.has_copy(shared) {
+        let lacks_copy = replacement
+            .is_some_and(|(_, first)| !self.was_written_blindly(NAME, first) && !self.has_copy(first, shared));
+        if options.origin == Origin::Store && !is_neighbour && lacks_copy {
             shared
                 .history()
                 .record_violation("uploads: the backup of the lost cluster was replaced without a copy".into());
@@ -108,12 +109,14 @@ impl Store {
         !self.storage.is_conditional && last.is_some_and(|(.., fate)| *fate == Outcome::Stale)
     }
 
-    /// Whether the object store has, or has had until it expired, a copy of another cluster's backup.
-    fn has_copy(&self, shared: &Shared) -> bool {
+    /// Whether the object store has, or has had until it expired, a copy of another cluster's backup, which this cluster
+    /// has overwritten with `replacement`.
+    fn has_copy(&self, replacement: &Object, shared: &Shared) -> bool {
         let is_foreign = |object: &Object| object.metadata.get("rqlite-cluster").is_some_and(|id| !is_own(id, shared));
         let versions = |name: &str| self.objects.versions(BUCKET, name).into_iter().flatten().filter(is_foreign);
-        // Retention removes the copy once the lost cluster's last backup is older than `keep`.
-        let last = versions(NAME).map(|object| object.modified).max();
+        // Retention removes the copy once the lost cluster's last backup is older than `keep`. Later backups of
+        // another cluster are those of a neighbour that has taken the name over.
+        let last = versions(NAME).map(|object| object.modified).filter(|time| *time <= replacement.modified).max();
         let expires = last.zip(self.storage.keep_ms).map(|(last, keep)| last + Duration::from_millis(keep));
         let has_expired = |name: &str| expires.is_some() && self.objects.removed_at(BUCKET, name) >= expires;
         let expired = self.objects.removed().into_iter().filter(|(_, name)| has_expired(name));
