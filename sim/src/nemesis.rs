@@ -49,6 +49,7 @@ struct Mistake {
     voters: usize,
     /// When the operator begins. This is [`CALM`] after the mistake was due.
     begins: Option<Duration>,
+    has_begun: bool,
     director: Director,
 }
 
@@ -72,6 +73,7 @@ impl Nemesis {
                 after,
                 voters: options.cluster.voters as usize,
                 begins: None,
+                has_begun: false,
                 director: Director::new(MISTAKES[number], latency_ms, spare),
             }),
             recovery: options.cluster.recovery,
@@ -150,8 +152,14 @@ impl Nemesis {
         if now < begins {
             return None;
         }
-        let stuck = mistake.director.step(sim, now, &mut self.machines, &self.shared);
-        if mistake.director.is_over() {
+        // The mistakes are made with members. A removed voter that was upgraded can't join again before the others are
+        // upgraded too, which doesn't happen while the run is quiet. The mistake is then left out.
+        let is_member =
+            |voter: &MachineNemesis| self.shared.history().members.committed().contains(voter.machine.name());
+        mistake.has_begun = mistake.has_begun || self.machines.iter().take(mistake.voters).all(is_member);
+        let stuck =
+            if mistake.has_begun { mistake.director.step(sim, now, &mut self.machines, &self.shared) } else { None };
+        if !mistake.has_begun || mistake.director.is_over() {
             self.mistake = None;
             self.shared.set_quiet(false);
         }
