@@ -146,14 +146,18 @@ fn without_merges(states: [&Lines; 4], is_complete: bool) -> Result<[Lines; 4], 
         let is_open =
             |old: &Row| old.line() == later.line() || visible[2].count(&old.line()) < visible[0].count(&old.line());
         // A primary key identifies a row. An old row that has come back beside the later one is therefore another row,
-        // even if the later one has reused its hidden rowid.
+        // even if the later one has reused its hidden rowid. Without such a key, the same holds if the mistake's row
+        // didn't have the old row's rowid.
         let is_keyed = keyed.tables().contains(&&*later.cells[1]);
-        let is_other = |old: &Row| is_keyed && is_new(old) && visible[3].count(&later.line()) > 0;
+        let is_other = |old: &Row, new: &Row| {
+            (is_keyed || old.rowid != new.rowid) && is_new(old) && visible[3].count(&later.line()) > 0
+        };
         let candidates = new.iter().enumerate().filter(|(_, new)| new.may_be(&later) && is_gone(new));
         let merges = candidates.flat_map(|(position, new)| {
-            let triples = old.iter().filter(|old| old.may_be(new) && is_open(old) && !is_other(old)).flat_map(|old| {
-                results.iter().enumerate().filter(|(_, got)| is_result(got)).map(move |got| (old, got))
-            });
+            let triples =
+                old.iter().filter(|old| old.may_be(new) && is_open(old) && !is_other(old, new)).flat_map(|old| {
+                    results.iter().enumerate().filter(|(_, got)| is_result(got)).map(move |got| (old, got))
+                });
             let found = triples
                 .filter_map(|(old, (at, got))| Some((merge([old, new, &later, got])?, old.line(), position, at)));
             found.collect::<Vec<_>>()

@@ -248,6 +248,19 @@ mod tests {
         assert!(check(0).is_err_and(|why| why.contains("a value was changed again")));
     }
 
+    /// The write has deleted a row and inserted another, and so has a later one. All three have the same first value.
+    #[test]
+    fn rows_with_different_rowids_are_no_conflict() {
+        let complete = json!({"complete": true});
+        let check = |mistake: &str| {
+            let rows = |rows: &[&str]| rows.iter().map(|row| (format!("row|t|NULL|{row}"), 1)).collect::<Lines>();
+            let states = [&rows(&["a@1"]), &rows(&[mistake]), &rows(&["c@3"]), &rows(&["a@1", "c@3"])];
+            check(&Target::Write(1, 0), states, Some(&complete))
+        };
+        assert_eq!(check("b@2"), Ok(()));
+        assert!(check("b@1").is_err_and(|why| why.contains("a value was changed again")));
+    }
+
     #[test]
     fn a_later_document_may_have_the_rowid_and_a_word_of_one_that_is_gone() {
         let found = |words: &[&str]| words.iter().map(|word| (format!("found|t|{word}|2@0"), 1)).collect::<Lines>();
