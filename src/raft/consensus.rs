@@ -319,9 +319,17 @@ impl Raft {
         Ok(self.core.trigger().elect(false).await?)
     }
 
+    /// Opens the connection that a transfer to the voter `to` needs. Between distant nodes, that takes more than a second.
+    pub async fn prepare_transfer(&self, to: NodeId) {
+        let node = self.state().membership().get_node(&to).cloned();
+        if let Some(node) = node {
+            self.network.connect_ahead(to, &node).await;
+        }
+    }
+
     /// Asks the voter `to` to take over leadership, and returns the term that the transfer ends. From now on this node
     /// accepts no writes in that term, even if `to` doesn't answer. If `to` doesn't take over, the other voters elect a
-    /// leader after the heartbeat timeout.
+    /// leader once they no longer yield to it.
     pub async fn transfer_leadership(&self, to: NodeId) -> Result<u64, Error> {
         self.core.trigger().transfer_leader(to).await?;
         // openraft's core handles requests in order, so it answers this request only after the transfer has begun.

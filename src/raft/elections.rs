@@ -76,6 +76,12 @@ impl Elections {
         }
     }
 
+    /// Yields to the node to which the leader transfers its leadership. The leader sends no more heartbeats, and a distant
+    /// successor needs longer than the heartbeat timeout to ask for votes.
+    pub(crate) fn yield_to_successor(&self) {
+        self.attempts.lock().yielded.get_or_insert_with(Instant::now);
+    }
+
     /// Records that this node starts a pre-vote.
     pub(crate) fn note_pre_vote(&self) {
         let mut attempts = self.attempts.lock();

@@ -104,6 +104,13 @@ impl Network {
         }
     }
 
+    /// Tries to open a spare connection to the node `id`, so that the next request needn't wait for one.
+    pub(crate) async fn connect_ahead(&self, id: NodeId, node: &Node) {
+        let mut link = self.clone().new_client(id, node).await;
+        link.open = link.connect().await.ok();
+        link.release();
+    }
+
     /// Sends the last checkpoint to a node that has skipped entries and therefore lacks the current database.
     pub(crate) async fn share_database(&self, id: NodeId, node: &Node, vote: Vote) -> Result<(), SendError> {
         let target = Target { id, instance: node.instance.clone() };

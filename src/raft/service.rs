@@ -189,7 +189,11 @@ impl RaftService {
             }
             Request::Transfer(request) => {
                 let request = TransferLeaderRequest::try_from(request).map_err(text)?;
+                let is_for_another = request.to_node_id() != self.raft.core.node_id();
                 let accepted = self.raft.core.handle_transfer_leader(request).await.map_err(text)?;
+                if is_for_another && accepted.is_ok() {
+                    self.raft.network.elections.yield_to_successor();
+                }
                 let refusal = accepted.err().map_or_else(String::new, text);
                 Answer::Transfer(proto::TransferAnswer { refusal })
             }

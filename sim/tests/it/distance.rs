@@ -46,6 +46,22 @@ fn distant_nodes_with_slow_disks_elect_a_new_leader() {
     script::three_nodes("0..4", FAR_AND_SLOW, |nodes| fail_over(nodes, Duration::from_secs(13)));
 }
 
+/// The near follower hears of the transfer at once. The successor needs longer than a heartbeat timeout to hear of it,
+/// to save its vote, and to ask for the others' votes.
+#[test]
+fn a_near_follower_does_not_run_against_a_distant_successor() {
+    script::three_nodes("0..4", SLOW, async |nodes| {
+        nodes[2].afflict(LastingFault::SlowLinks(Duration::from_millis(FAR.round_trip_ms)), &nodes);
+        let [mut leader, _near, successor] = nodes;
+        sleep(Duration::from_secs(5)).await;
+        let terms = leader.terms();
+        let _ = leader.client.post("/leader?wait", json!({"id": successor.name()}).to_string(), CALL_TIMEOUT).await;
+        leader.wait_for_leader(terms).await;
+        assert!(successor.leads(), "another node was elected");
+        assert_eq!(leader.terms(), terms + 1);
+    });
+}
+
 /// At this distance the leader never has a lease, so each confirmation of its leadership takes a round trip. The log
 /// archive waits while the manifest is being updated, so an update that changes nothing must not ask for one.
 #[test]

@@ -10,7 +10,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::{Error, Members, pause_before, run_to_completion};
 use crate::leadership::gate::Restriction;
@@ -89,7 +89,10 @@ impl Members {
 
     async fn transfer_when_ready(&self, to: Option<&NodeId>, term: u64, deadline: Instant) -> Result<(), Error> {
         let within = |limit: Duration| deadline.min(Instant::now() + limit);
-        self.wait_for_successor(to, term, false, within(2 * self.options.timing.heartbeat_timeout)).await?;
+        let answer_time = 2 * self.options.timing.heartbeat_timeout;
+        let likely = self.wait_for_successor(to, term, false, within(answer_time)).await?;
+        // Without the connection, the transfer only takes longer.
+        let _ = timeout_at(within(answer_time), self.raft.prepare_transfer(likely)).await;
         let mut restriction = self.finish_open_work().await;
         restriction.close();
         let successor = self.wait_for_successor(to, term, true, within(self.leadership.failover_time())).await?;
