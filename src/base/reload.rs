@@ -112,9 +112,13 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         changed.expect("`self` has the sender").clone()
     }
 
-    /// Parses the files again whenever they have changed. Never returns.
+    /// Parses the files again whenever they have changed.
     pub async fn watch(self, world: World) {
-        let lane = Lane::serial_queue(&*world.lanes, "reload", ());
+        if self.shared.files.is_empty() {
+            return;
+        }
+        // The files may be on a server that hangs, so the lane shares its thread with no other.
+        let lane = Lane::start(&*world.lanes, "reload", ());
         loop {
             sleep(POLL_INTERVAL).await;
             let files = self.clone();
@@ -127,7 +131,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
     pub async fn refresh_now(&self, world: &World) {
         let files = self.clone();
         let disk = world.disk.clone();
-        Lane::serial_queue(&*world.lanes, "reload", ()).call(move |()| files.refresh(&*disk)).await;
+        Lane::start(&*world.lanes, "reload", ()).call(move |()| files.refresh(&*disk)).await;
     }
 
     pub fn refresh(&self, disk: &dyn Disk) {

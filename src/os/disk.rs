@@ -4,7 +4,7 @@ use std::any::Any;
 use std::fs;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::{FileExt, MetadataExt};
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::Path;
 use std::sync::{LazyLock, mpsc};
 use std::thread;
@@ -12,6 +12,7 @@ use std::time::UNIX_EPOCH;
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::resource::{Resource, getrlimit};
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 use rqlite_base::world::disk::{Disk, File, Open, Stat, link_by_copy};
 
@@ -31,15 +32,34 @@ pub(crate) struct FileSystem;
 
 struct OsFile(fs::File);
 
+/// Makes a `call` that looks a path up. Any path may lead to a file server that hangs, so a worker of tokio first hands
+/// its other tasks to another thread.
+fn blocking<R>(call: impl FnOnce() -> R) -> R {
+    let has_workers = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if has_workers { tokio::task::block_in_place(call) } else { call() }
+}
+
+/// Returns the permissions of something new in a directory with the permissions `parent`, if that one is shared. Every
+/// `mkdir` lets others read, so that alone shows no intent to share.
+fn shared_mode(parent: u32, is_dir: bool) -> Option<u32> {
+    const SET_GROUP: u32 = 0o2000;
+    const STICKY: u32 = 0o1000;
+    let group = if parent & (SET_GROUP | 0o020) != 0 { parent & (SET_GROUP | 0o070) } else { 0 };
+    let others = if parent & 0o002 != 0 { parent & 0o007 } else { 0 };
+    let mode = 0o700 | group | others;
+    // In a directory such as `/tmp`, users can't replace each other's files anyway.
+    (mode & 0o077 != 0 && parent & STICKY == 0).then_some(if is_dir { mode } else { mode & 0o666 })
+}
+
 impl Disk for FileSystem {
     fn open(&self, path: &Path, mode: Open) -> io::Result<Box<dyn File>> {
         let mut options = fs::OpenOptions::new();
         options.read(true).write(mode != Open::Read).create(mode == Open::Create).create_new(mode == Open::CreateNew);
-        Ok(Box::new(OsFile(options.truncate(false).open(path)?)))
+        Ok(Box::new(OsFile(blocking(|| options.truncate(false).open(path))?)))
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        fs::create_dir_all(path)
+        blocking(|| fs::create_dir_all(path))
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Any + Send + Sync>> {
@@ -64,8 +84,17 @@ impl Disk for FileSystem {
         let _ = std::os::unix::fs::chown(to, Some(meta.uid()), Some(meta.gid()));
     }
 
+    fn share(&self, path: &Path) {
+        let (Some(Ok(parent)), Ok(own)) = (path.parent().map(fs::metadata), fs::metadata(path)) else { return };
+        let Some(mode) = shared_mode(parent.mode(), own.is_dir()) else { return };
+        // The rights of the directory's group must not go to another group.
+        let has_group = own.gid() == parent.gid() || std::os::unix::fs::chown(path, None, Some(parent.gid())).is_ok();
+        let mode = if has_group || mode & 0o007 != 0 { mode } else { mode & 0o700 };
+        let _ = fs::set_permissions(path, fs::Permissions::from_mode(mode));
+    }
+
     fn stat(&self, path: &Path) -> io::Result<Stat> {
-        let meta = fs::metadata(path)?;
+        let meta = blocking(|| fs::metadata(path))?;
         Ok(Stat {
             size: meta.size(),
             inode: meta.ino(),
@@ -80,15 +109,15 @@ impl Disk for FileSystem {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
+        blocking(|| fs::rename(from, to))
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         // A file with another name frees no space. It may be the database, whose locks a second descriptor would release.
         let is_large = |meta: fs::Metadata| meta.is_file() && meta.len() >= LARGE && meta.nlink() == 1;
-        let is_large = fs::symlink_metadata(path).is_ok_and(is_large);
+        let is_large = blocking(|| fs::symlink_metadata(path)).is_ok_and(is_large);
         let file = is_large.then(|| fs::File::open(path)).and_then(Result::ok);
-        fs::remove_file(path)?;
+        blocking(|| fs::remove_file(path))?;
         if let Some(file) = file {
             let _ = REMOVED.send(file);
         }
@@ -96,16 +125,16 @@ impl Disk for FileSystem {
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        fs::remove_dir(path)
+        blocking(|| fs::remove_dir(path))
     }
 
     fn sync_dir(&self, directory: &Path) -> io::Result<()> {
-        fs::File::open(directory)?.sync_all()
+        blocking(|| fs::File::open(directory)?.sync_all())
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in fs::read_dir(directory)? {
+        for entry in blocking(|| fs::read_dir(directory))? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
         names.sort();
@@ -198,6 +227,36 @@ impl File for OsFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_directory_that_is_meant_to_be_shared_passes_its_permissions_on() {
+        for (parent, want) in [
+            (0o700, None),
+            (0o755, None),
+            (0o1777, None),
+            (0o775, Some((0o770, 0o660))),
+            (0o2775, Some((0o2770, 0o660))),
+            (0o2750, Some((0o2750, 0o640))),
+            (0o777, Some((0o777, 0o666))),
+        ] {
+            assert_eq!(shared_mode(parent, true).zip(shared_mode(parent, false)), want, "{parent:o}");
+        }
+    }
+
+    /// Opening a named pipe blocks until it has a second user, who is here a task of the same, single worker.
+    #[test]
+    fn a_call_that_hangs_holds_up_no_other_task() {
+        let directory = tempfile::tempdir().unwrap();
+        let pipe = directory.path().join("pipe");
+        nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
+        let reading = runtime.spawn(async move {
+            let other = pipe.clone();
+            let writing = tokio::spawn(async move { FileSystem.open(&other, Open::Write) });
+            FileSystem.open(&pipe, Open::Read).is_ok() && writing.await.unwrap().is_ok()
+        });
+        assert!(runtime.block_on(reading).unwrap());
+    }
 
     #[test]
     fn the_space_of_a_large_file_is_given_back_when_it_is_removed() {

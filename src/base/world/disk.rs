@@ -85,6 +85,9 @@ pub trait Disk: Send + Sync {
     }
     /// Gives the directory `to` the owner and the permissions of `from`, as far as this process may.
     fn copy_access(&self, _from: &Path, _to: &Path) {}
+    /// If the directory above `path` is shared between users, gives `path` its group and its permissions, as far as this
+    /// process may. Otherwise `path` stays private.
+    fn share(&self, _path: &Path) {}
     /// Removes a file.
     fn remove(&self, path: &Path) -> io::Result<()>;
     /// Removes an empty directory.
@@ -186,6 +189,11 @@ pub fn read_small(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
 /// Replaces a small file atomically: writes a temporary file, syncs it, renames it, and syncs the directory. Then the
 /// new content is durable. A crash before that leaves the old content.
 pub fn replace_small(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    replace_small_with(disk, path, bytes, |_| {})
+}
+
+/// Like [`replace_small`], but calls `prepare` with the path of the new file before that gets its name.
+pub fn replace_small_with(disk: &dyn Disk, path: &Path, bytes: &[u8], prepare: impl FnOnce(&Path)) -> io::Result<()> {
     let directory = path.parent().expect("a file has a directory");
     let mut name = path.file_name().expect("a file has a name").to_owned();
     name.push(".tmp");
@@ -196,6 +204,7 @@ pub fn replace_small(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> io::Result<(
         _ => {}
     }
     let file = disk.open(&temporary, Open::CreateNew)?;
+    prepare(&temporary);
     file.write_at(bytes, 0)?;
     file.sync()?;
     drop(file);
