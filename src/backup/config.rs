@@ -6,6 +6,7 @@ mod url;
 #[cfg(test)]
 mod tests;
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -22,7 +23,7 @@ use rqlite_base::reload;
 use rqlite_base::secret::Secret;
 use rqlite_base::world::World;
 use rqlite_objects::encrypted::Keys;
-use rqlite_objects::{Location, azure, gcs, s3, with_scheme};
+use rqlite_objects::{Location, azure, folder, gcs, s3, with_scheme};
 
 /// Default of `timeout`: a restore that makes no progress for this long has failed.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -95,6 +96,8 @@ pub enum Error {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Backup {
     pub location: Location,
+    /// Whether a missing directory is created, as rqlite does for a file of settings.
+    pub creates_directory: bool,
     pub interval: Duration,
     /// Whether the file has `history`, and no `interval` of a day or less. Then the age of the newest backup decides when
     /// the next one is due, so that restarts neither add backups nor postpone them. Not in rqlite.
@@ -118,6 +121,15 @@ pub struct Backup {
 }
 
 impl Backup {
+    /// See [`Location::prepare`].
+    pub(crate) async fn prepare(&self, world: &World) -> Result<(), rqlite_objects::Error> {
+        if self.location.directory().is_none() {
+            return Ok(());
+        }
+        let (location, creates) = (self.location.clone(), self.creates_directory);
+        folder::call(world, move |disk| location.prepare(disk, creates)).await
+    }
+
     /// Returns the settings that find the newest state of these backups.
     pub(crate) fn for_recovery(&self) -> Restore {
         Restore {
@@ -225,7 +237,7 @@ struct Folder {
 
 /// Reads the configuration file of `-auto-backup` at `path`.
 pub fn backup(world: &World, path: &Path) -> Result<Backup, Error> {
-    read(world, path, BACKUP_FILE, parse_backup)
+    Ok(Backup { creates_directory: is_file(world, path), ..read(world, path, BACKUP_FILE, parse_backup)? })
 }
 
 /// Parses the configuration file of `-auto-backup` at `path`, which contains `bytes`.
@@ -246,6 +258,25 @@ pub fn recovery_of(world: &World, path: &Path) -> Result<Restore, Error> {
 /// Whether a flag names a configuration file, and neither a URL nor the directory of a store.
 pub fn is_file(world: &World, path: &Path) -> bool {
     !url::is_url(path) && !world.disk.stat(path).is_ok_and(|stat| stat.is_dir)
+}
+
+/// Replaces the path of a store's directory by its URL, so that nothing later has to ask a file server what it is. A node
+/// that `has_data` doesn't need its store to start, so for it a path that is away stands for a directory too, unless it is
+/// named like a file of settings.
+pub async fn resolve(world: &World, given: &Path, has_data: bool) -> Result<PathBuf, Cause> {
+    if url::is_url(given) {
+        return Ok(given.into());
+    }
+    let path = given.to_path_buf();
+    let found = folder::call(world, move |disk| Ok(disk.stat(&path))).await;
+    let may_be_away = has_data && given.extension().is_none_or(|it| it != "json") && !shown(given).contains('?');
+    let is_directory = match found {
+        Ok(Ok(stat)) => stat.is_dir,
+        Ok(Err(error)) => may_be_away && error.kind() != ErrorKind::NotADirectory,
+        Err(_) if may_be_away => true,
+        Err(silent) => return Err(silent.into()),
+    };
+    Ok(if is_directory { url::of_directory(given)? } else { given.into() })
 }
 
 /// Returns the value of such a flag for a message. A URL may contain a secret by mistake.
@@ -301,6 +332,7 @@ fn parse_backup(text: &str) -> Result<Backup, Cause> {
     let interval = interval.filter(|interval| !interval.is_zero()).ok_or(format!("invalid interval: {why}"))?;
     Ok(Backup {
         location,
+        creates_directory: true,
         interval,
         is_rare: is_daily || interval > DAY && !file.history.is_null(),
         is_on_demand,

@@ -45,6 +45,8 @@ pub struct Auto {
     pub http: Http,
     pub backup: Option<config::Backup>,
     pub restore: Option<config::Restore>,
+    /// The location of the backups, if this start has prepared its directory.
+    pub prepared: Option<String>,
     /// Receives what the restore has recovered.
     pub recovered: watch::Sender<Option<recovery::Recovered>>,
 }
@@ -61,7 +63,7 @@ pub enum Error {
 }
 
 impl Auto {
-    /// Reads the configuration files, and opens their object stores once to find errors in the settings. Returns `None`
+    /// Reads the configuration files, and finds the errors in their settings without asking an object store. Returns `None`
     /// if neither file is given.
     pub fn read(world: &World, backup: Option<&Path>, restore: Option<&Path>) -> Result<Option<Self>, Error> {
         if backup.is_none() && restore.is_none() {
@@ -70,17 +72,34 @@ impl Auto {
         let backup = backup.map(|path| config::backup(world, path)).transpose().map_err(Error::Backup)?;
         let restore = restore.map(|path| config::restore(world, path)).transpose().map_err(Error::Restore)?;
         let http = Http::new(world).map_err(Error::Client)?;
-        // Preparing a directory creates it. The restore would then take a volume that isn't mounted for an empty store.
-        let is_unmounted = restore.as_ref().is_some_and(|restore| store_errors::is_missing(world, &restore.location));
-        if let Some(backup) = &backup
-            && !(is_unmounted && store_errors::is_missing(world, &backup.location))
-        {
-            let prepared = store_errors::prepare(world, &http, &backup.location);
-            prepared.map_err(config::invalid(config::BACKUP_FILE)).map_err(Error::Backup)?;
+        if let Some(backup) = &backup {
+            backup.location.check(&http).map_err(config::invalid(config::BACKUP_FILE)).map_err(Error::Backup)?;
         }
         if let Some(restore) = &restore {
             restore.location.open(&http).map_err(config::invalid(config::RESTORE_FILE)).map_err(Error::Restore)?;
         }
-        Ok(Some(Self { http, backup, restore, recovered: watch::Sender::new(None) }))
+        Ok(Some(Self { http, backup, restore, prepared: None, recovered: watch::Sender::new(None) }))
+    }
+
+    /// If the backups go to a directory, checks that it can be written to, and creates it if the settings allow that.
+    pub async fn prepare(&mut self, world: &World) -> Result<(), Error> {
+        let Some(backup) = self.backup.as_ref().filter(|it| it.location.directory().is_some()) else { return Ok(()) };
+        let source = self.restore.as_ref().and_then(|restore| restore.location.directory()).map(Path::to_path_buf);
+        // The restore would take a directory that was created here, for a volume that isn't mounted, for an empty store.
+        if let Some(source) = source.filter(|_| backup.creates_directory)
+            && objects::folder::call(world, move |disk| objects::folder::check_root(disk, &source)).await.is_err()
+        {
+            return Ok(());
+        }
+        let unusable = |why: objects::Error| {
+            if backup.creates_directory {
+                config::invalid(config::BACKUP_FILE)(why)
+            } else {
+                config::Error::Url { url: store_errors::backup_path(&backup.location), source: why.into() }
+            }
+        };
+        backup.prepare(world).await.map_err(unusable).map_err(Error::Backup)?;
+        self.prepared = Some(backup.location.to_string());
+        Ok(())
     }
 }

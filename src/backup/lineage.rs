@@ -12,7 +12,7 @@
 //!       └────────── recorder ◄───── changes
 //! ```
 //!
-//! [`history`], [`record`], [`rule`] and [`changes`] do no I/O, and know no clock. `docs/design/recovery.md` has the
+//! [`history`], [`record`], [`rule`], [`changes`] and [`stops`] do no I/O, and know no clock. `docs/design/recovery.md` has the
 //! reasons.
 
 pub(crate) mod candidates;
@@ -22,6 +22,7 @@ pub(crate) mod history;
 pub(crate) mod record;
 pub(crate) mod recorder;
 pub(crate) mod rule;
+pub(crate) mod stops;
 mod take_up;
 mod unrecorded;
 

@@ -31,12 +31,12 @@ use crate::access::store_errors;
 use crate::access::unpack::{self, unpack_expecting};
 use crate::archive::checks::restorable::Restorable;
 use crate::archive::names::{self, Names};
-use crate::archive::pages::Downloaded;
+use crate::archive::pages::{Downloaded, ObjectId};
 use crate::archive::restoring::restore::{Access, OnProgress, RecoveryPoint, Replaying, Restored};
 use crate::archive::timelines;
 use crate::archive::view::tail::TimelineEnd;
 use crate::config::Restore;
-use crate::leader::prefix::heartbeat_name;
+use crate::leader::prefix::{head_if_allowed, heartbeat_name};
 use crate::lineage::evidence::Evidence;
 use crate::lineage::record::{Record, Status};
 use crate::lineage::rule::Verdict;
@@ -78,6 +78,8 @@ pub struct Recovered {
     /// Warnings for the operator: why the object store may have a newer state after all, and damage that the recovery
     /// has worked around.
     pub warnings: Vec<String>,
+    /// Which later changes are known not to be in the object store. Beside a running cluster, that is normal.
+    pub loss: Option<String>,
 }
 
 /// Recovers the state that `settings` ask for. Works in `directory`, which has at most an earlier download. Reports
@@ -134,6 +136,13 @@ fn recover_with<'a>(
             Target::Latest => None,
         };
         let newest = Newest::find(&*bucket, settings).await?;
+        if let Some(refusal) = newest.refusal().filter(|_| !settings.copy) {
+            return Err(refusal);
+        }
+        // The heartbeat only adds to a report, so a recovery does without it.
+        let heartbeat = head_if_allowed(&*bucket, &heartbeat_name(settings.location.name())).await;
+        let heartbeat = heartbeat.ok().flatten().map(|found| found.labels).unwrap_or_default();
+        let loss = newest.left_behind().or_else(|| newest.known_loss(&heartbeat));
         let Newest { backup, tail, .. } = &newest;
         // If both sources have the same state, the archive is better wherever the download matters: its pages can be
         // fetched on demand, or side by side and across restarts. But only the same SQLite replays the log exactly.
@@ -177,9 +186,9 @@ fn recover_with<'a>(
         let mut origin = newest.origin;
         origin.marks.retain(|mark| !is_replaced && !recovered.origin.marks.contains(mark));
         origin.marks.extend(recovered.origin.marks.iter().cloned());
-        Ok(Recovered { origin, warnings: [newest.warnings, recovered.warnings].concat(), ..recovered })
+        Ok(Recovered { origin, warnings: [newest.warnings, recovered.warnings].concat(), loss, ..recovered })
     };
-    Box::pin(recovering.map_err(|error| store_errors::explain(world, &settings.location, error)))
+    Box::pin(recovering.map_err(|error| store_errors::explain(&settings.location, error)))
 }
 
 /// Whether a timeline was written with the SQLite of this program.
@@ -198,21 +207,37 @@ pub async fn has_archive(http: &Http, settings: &Restore) -> Result<bool, Restor
     Ok(Newest::find(&*bucket, settings).await?.tail.is_some())
 }
 
-/// Whether the object store is known to have nothing of the database that `settings` name. Fails if the object store
+/// Whether the object store is known to have no state of the database that `settings` name. Fails if the object store
 /// doesn't answer, or may be hiding objects from the account.
-pub async fn is_empty(world: &World, http: &Http, settings: &Restore) -> Result<bool, RestoreError> {
+pub async fn is_empty(http: &Http, settings: &Restore) -> Result<bool, RestoreError> {
     let bucket = settings.location.open(http)?;
     let name = settings.location.name();
     let looking = async {
         // Unlike a request for one object, a listing fails if the bucket doesn't exist.
         let names = bucket.names(objects::split(name).0).await?;
-        let mut is_empty = !names.iter().any(|found| found == name || objects::has_time(name, found));
-        for name in [name.to_string(), Manifest::name(name), Record::name(name), heartbeat_name(name)] {
-            is_empty &= bucket.head(&name).await?.is_none();
+        let exists = async |name: String| bucket.head(&name).await.map(|found| found.is_some());
+        if names.iter().any(|found| found == name || objects::has_time(name, found))
+            || exists(name.into()).await?
+            || exists(Manifest::name(name)).await?
+        {
+            return Ok(false);
         }
-        Ok(is_empty && bucket.list_under(&timelines::root_of(name), "").try_next().await?.is_none())
+        let mut archive = bucket.list_under(&timelines::root_of(name), "");
+        if !exists(Record::name(name)).await? {
+            return Ok(!exists(heartbeat_name(name)).await? && archive.try_next().await?.is_none());
+        }
+        // A cluster may have been lost during its first upload, of which only pages have arrived.
+        let Evidence { record, version, .. } = Box::pin(Evidence::gather(&*bucket, settings)).await?;
+        let is_empty = version.is_some()
+            && record.sources.iter().all(|source| source.reached.is_none())
+            && record.left_behind(None, &Default::default()).is_none()
+            && archive.try_all(|object| std::future::ready(ObjectId::parse(&object.name).is_some())).await?;
+        if let Some(lost) = record.sources.last().filter(|_| is_empty) {
+            tracing::warn!("cluster {} has had data, but never finished its first upload", lost.cluster);
+        }
+        Ok(is_empty)
     };
-    looking.await.map_err(|error| store_errors::explain(world, &settings.location, error))
+    looking.await.map_err(|error| store_errors::explain(&settings.location, error))
 }
 
 /// An older state that may be recovered if the newest one can't.
@@ -236,8 +261,9 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
         let (Target::Latest, Ok(bucket)) = (&settings.at, settings.location.open(http)) else { return Vec::new() };
         let bucket: Arc<dyn Bucket> = bucket.into();
         let newest = Newest::find(&*bucket, settings).await.ok();
+        let is_refused = newest.as_ref().is_some_and(|newest| newest.left_behind().is_some());
         let mut found = Vec::new();
-        if newest.as_ref().is_none_or(|newest| newest.source == RecoverySource::Archive)
+        if newest.as_ref().is_none_or(|newest| newest.source == RecoverySource::Archive || is_refused)
             && let Ok(Some(backup)) = full_backup::find(&*bucket, settings).await
             && backup.labels.is_some()
         {
@@ -248,7 +274,7 @@ pub fn alternatives<'a>(world: &'a World, http: &'a Http, settings: &'a Restore)
         }
         // If the newest objects are missing, the rest of their timeline may still be there.
         let (tail, is_end_wanted) = match &newest {
-            Some(newest) => (newest.tail.clone(), newest.source == RecoverySource::Backup),
+            Some(newest) => (newest.tail.clone(), newest.source == RecoverySource::Backup || is_refused),
             None => (current_end(&*bucket, settings).await, true),
         };
         if let Some(tail) = &tail
@@ -383,6 +409,7 @@ async fn from_backup(
         provenance,
         downloaded: None,
         warnings: Vec::new(),
+        loss: None,
     })
 }
 
@@ -427,5 +454,6 @@ fn from_archive(world: &World, restored: Restored) -> Recovered {
         provenance,
         downloaded: downloaded.map(Arc::new),
         warnings,
+        loss: None,
     }
 }

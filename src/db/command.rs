@@ -36,8 +36,9 @@ const FIRST_KIND: u32 = 10;
 const CHOICES: [u32; 3] = [20, 21, 26];
 /// Those of [`LoadChunk`] and [`LoadCommit`].
 const LOAD_PARTS: [u32; 2] = [14, 15];
-/// Those of [`Settings`] and [`Recompute`].
-const VERSIONED: [u32; 2] = [12, 20];
+/// That of [`Settings`], and those of [`Settings`] and [`Recompute`].
+const SETTINGS: u32 = 12;
+const VERSIONED: [u32; 2] = [SETTINGS, 20];
 
 /// Returns the field number of an encoded command's kind. This is much faster than decoding the command.
 fn kind_number(mut command: &[u8]) -> Option<u32> {
@@ -62,6 +63,18 @@ pub fn format_version_of(command: &Bytes) -> Option<u32> {
         Some(Kind::Settings(settings)) => settings.format_version,
         Some(Kind::Recompute(recompute)) => Some(recompute.format_version),
         _ => None,
+    }
+}
+
+/// Whether a segment of the log archive ends with the encoded `command`: it says how far the archive reaches, and
+/// nothing else.
+pub fn ends_segment(command: &Bytes) -> bool {
+    let kind = kind_number(command).filter(|kind| *kind == SETTINGS);
+    match kind.and_then(|_| Command::decode(command.clone()).ok()?.kind) {
+        Some(Kind::Settings(settings @ Settings { archived: Some(_), .. })) => {
+            Settings { archived: None, ..settings } == Settings::default()
+        }
+        _ => false,
     }
 }
 

@@ -20,7 +20,7 @@ use serde::Deserialize;
 
 use super::dialect::unquoted;
 use super::download::OpenRange;
-use super::http::{encoded, header, read_body, stream_of};
+use super::http::{encoded, header, read_body, read_xml, stream_of};
 use super::retry::AttemptError;
 use super::{Bucket, Condition, Content, Error, Http, Labels, ListedObject, Listing, ObjectInfo, Upload, cut};
 use client::{Client, LABEL_PREFIX};
@@ -136,8 +136,7 @@ impl Azure {
                 let attempt =
                     || async { read_body(client.attempt(Method::GET, &url, &[], None).await?.into_body()).await };
                 let body = client.http.retries.run(attempt).await?;
-                let page: Page = quick_xml::de::from_reader(&body[..])
-                    .map_err(|error| Error::Failed(format!("the store's list can't be read: {error}")))?;
+                let page: Page = read_xml(&body, "EnumerationResults").map_err(Error::Failed)?;
                 let next = (!page.next_marker.is_empty()).then(|| format!("&marker={}", encoded(&page.next_marker)));
                 Ok(Some((stream::iter(page.objects().map(Ok)), (client, next))))
             }

@@ -3,8 +3,10 @@
 //! Labels are kept in `METADATA.json`. rqlite writes this file too, but describes only a single object in it. A file
 //! system has no conditional writes, so a condition is checked right before a file is renamed into place, while the
 //! directory is locked.
+//!
+//! The directory may be on a file server that is away. Every call therefore runs on a lane and has a deadline, even the
+//! one that closes a file. And only [`Folder::prepare`] creates the directory, which could hide a missing mount.
 
-use std::any::Any;
 use std::io;
 use std::mem;
 use std::ops::Range;
@@ -17,10 +19,11 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 
+use super::availability::{Calls, answered};
 use super::bandwidth::Throttle;
 use super::metadata::{Entry, METADATA, Metadata};
 use super::{
-    ABANDONED_AFTER, Bucket, Condition, Content, Error, Labels, ListedObject, Listing, ObjectInfo, Upload, split,
+    ABANDONED_AFTER, Bucket, Condition, Content, Error, Http, Labels, ListedObject, Listing, ObjectInfo, Upload, split,
 };
 use rqlite_base::world::{Disk, File, Lane, Open, Stat, UnixTime, World};
 
@@ -46,8 +49,11 @@ const CHUNK_BYTES: usize = 256 << 10;
 #[derive(Clone)]
 pub struct Folder {
     world: World,
+    /// The directory of the object store, and the one that is meant, which may be below it.
+    root: PathBuf,
     path: PathBuf,
     lane: Lane<()>,
+    calls: Calls,
     throttle: Throttle,
 }
 
@@ -60,30 +66,66 @@ struct FileUpload {
     temporary: PathBuf,
     /// The directories that were created for it, the innermost first.
     created_dirs: Vec<PathBuf>,
-    lane: Lane<Output>,
-}
-
-struct Output {
-    file: Box<dyn File>,
+    file: OpenFile,
     length: u64,
 }
 
+/// A file that is opened, used and closed on a lane of its own.
+struct OpenFile {
+    folder: Folder,
+    lane: Lane<Option<Box<dyn File>>>,
+}
+
+impl OpenFile {
+    /// Opens a file in `folder` with `open`, which may also return something else. Returns `None` if that does.
+    async fn open<R: Send + 'static>(
+        folder: &Folder,
+        open: impl FnOnce(&dyn Disk, &Path) -> io::Result<Option<(R, Box<dyn File>)>> + Send + 'static,
+    ) -> Result<Option<(R, Self)>, Error> {
+        let this = Self { folder: folder.clone(), lane: Lane::start(&*folder.world.lanes, "folder", None) };
+        let opened = folder.on_lane(&this.lane, move |disk, path, slot| {
+            let (found, file) = open(&**disk, path)?.unzip();
+            *slot = file;
+            Ok(found)
+        });
+        Ok(opened.await?.map(|found| (found, this)))
+    }
+
+    async fn call<R: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn File) -> io::Result<R> + Send + 'static,
+    ) -> Result<R, Error> {
+        let done = self.folder.calls.run(&self.lane, move |file| work(file.as_deref().expect("it is open")));
+        done.await?.map_err(|error| failed(&self.folder.path, &error))
+    }
+}
+
+impl Drop for OpenFile {
+    fn drop(&mut self) {
+        self.lane.submit(|file| *file = None);
+    }
+}
+
 impl Folder {
-    /// Opens the directory at `path`, without creating it: only a write does that.
     pub fn open(world: &World, path: &Path) -> Self {
         let lane = Lane::start(&*world.lanes, "folder", ());
-        Self { world: world.clone(), path: path.to_path_buf(), lane, throttle: Throttle::default() }
+        let (calls, throttle) = Default::default();
+        Self { world: world.clone(), root: path.into(), path: path.into(), lane, calls, throttle }
     }
 
-    /// Limits the bandwidth, for a directory that is on a network.
-    pub(crate) fn throttled(self, throttle: Throttle) -> Self {
-        Self { throttle, ..self }
+    /// Opens the directory with the bandwidth of `http`, and with what that knows of calls that hang.
+    pub(crate) fn open_with(http: &Http, path: &Path) -> Self {
+        Self { calls: http.calls.clone(), throttle: http.throttle.clone(), ..Self::open(http.world(), path) }
     }
 
-    /// Creates the directory if it doesn't exist, and checks that it can be written to.
-    pub(crate) fn prepare(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
+    /// Checks that the directory can be written to. If it `creates`, the directory needn't exist yet. This blocks.
+    pub(crate) fn prepare(disk: &dyn Disk, path: &Path, creates: bool) -> Result<(), Error> {
+        if creates && !disk.exists(path).unwrap_or(false) {
+            create(disk, path, &missing(disk, path)).map_err(|error| failed(path, &error))?;
+        }
+        check_root(disk, path)?;
         let touch = path.join(".touch");
-        let tried = create(disk, path, &missing(disk, path)).and_then(|()| disk.open(&touch, Open::Create)).map(drop);
+        let tried = disk.open(&touch, Open::Create).map(|_| disk.share(&touch));
         let removed = tried.and_then(|()| match disk.remove(&touch) {
             // Another node is running the same check, and has already removed the file.
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -97,19 +139,48 @@ impl Folder {
         &self,
         work: impl FnOnce(&Arc<dyn Disk>, &Path) -> io::Result<R> + Send + 'static,
     ) -> Result<R, Error> {
-        let disk = self.world.disk.clone();
-        let path = self.path.clone();
-        self.lane.call(move |()| work(&disk, &path)).await.map_err(|error| failed(&self.path, &error))
+        self.on_lane(&self.lane, |disk, path, ()| work(disk, path)).await
     }
 
-    /// Keeps other writers from changing this directory until the returned value is dropped. Returns `None` if locking
-    /// is impossible (see [`has_no_locks`]), and the caller then goes on without a lock.
-    async fn lock(&self) -> Result<Option<Box<dyn Any + Send + Sync>>, Error> {
+    /// Runs `work` if the object store is there. Without that check, all its objects would seem to be deleted.
+    async fn on_lane<S: Send + 'static, R: Send + 'static>(
+        &self,
+        lane: &Lane<S>,
+        work: impl FnOnce(&Arc<dyn Disk>, &Path, &mut S) -> io::Result<R> + Send + 'static,
+    ) -> Result<R, Error> {
+        let (disk, root, path) = (self.world.disk.clone(), self.root.clone(), self.path.clone());
+        let done = self.calls.run(lane, move |state| {
+            check_root(&*disk, &root)?;
+            work(&disk, &path, state).map_err(|error| failed(&path, &error))
+        });
+        done.await?
+    }
+
+    /// Runs `work` while no other writer can change this directory. If locking is impossible (see [`has_no_locks`]), it
+    /// runs without a lock.
+    async fn locked<R: Send + 'static>(
+        &self,
+        work: impl FnOnce(&dyn Disk, &Path) -> io::Result<R> + Clone + Send + 'static,
+    ) -> Result<R, Error> {
         for _ in 0..LOCK_TRIES {
-            match self.on_disk(|disk, path| Ok(disk.lock(&path.join(LOCK)))).await? {
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => sleep(LOCK_RETRY_INTERVAL).await,
-                Err(error) if has_no_locks(&error) => return Ok(None),
-                locked => return locked.map(Some).map_err(|error| failed(&self.path.join(LOCK), &error)),
+            let work = work.clone();
+            let done = self.on_disk(move |disk, path| {
+                let file = path.join(LOCK);
+                let is_new = !disk.exists(&file)?;
+                let lock = disk.lock(&file);
+                if is_new {
+                    disk.share(&file);
+                }
+                let _lock = match lock {
+                    Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
+                    Err(error) if has_no_locks(&error) => None,
+                    lock => Some(lock?),
+                };
+                work(&**disk, path).map(Some)
+            });
+            match done.await? {
+                Some(result) => return Ok(result),
+                None => sleep(LOCK_RETRY_INTERVAL).await,
             }
         }
         Err(Error::Failed(format!("{}: another program keeps {LOCK} locked", self.path.display())))
@@ -127,6 +198,28 @@ impl Folder {
     }
 }
 
+/// Fails unless the directory of the object store is at `root`. This blocks.
+pub fn check_root(disk: &dyn Disk, root: &Path) -> Result<(), Error> {
+    let path = root.display();
+    match disk.stat(root) {
+        Ok(stat) if stat.is_dir => Ok(()),
+        Ok(_) => Err(Error::Failed(format!("sub.dir must be a directory, but {path} is a file"))),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(Error::Unavailable(format!("the directory {path} doesn't exist; mount its volume, or create it")))
+        }
+        Err(error) => Err(Error::Unavailable(format!("{path}: {error}"))),
+    }
+}
+
+/// Runs `work`, which uses a path that may be on a file server, and [waits](answered) for it.
+pub async fn call<R: Send + 'static>(
+    world: &World,
+    work: impl FnOnce(&dyn Disk) -> Result<R, Error> + Send + 'static,
+) -> Result<R, Error> {
+    let disk = world.disk.clone();
+    answered(Lane::start(&*world.lanes, "folder", ()).call(move |()| work(&*disk))).await
+}
+
 /// Whether a lock has failed because the file system has none, or because the file belongs to another user.
 fn has_no_locks(error: &io::Error) -> bool {
     use io::ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
@@ -142,6 +235,7 @@ fn missing(disk: &dyn Disk, directory: &Path) -> Vec<PathBuf> {
 /// Creates `directory`, and makes the directories that were `missing` durable by syncing their parents.
 fn create(disk: &dyn Disk, directory: &Path, missing: &[PathBuf]) -> io::Result<()> {
     disk.create_dir(directory)?;
+    missing.iter().rev().for_each(|created| disk.share(created));
     let mut parents = missing.iter().filter_map(|path| path.parent()).filter(|parent| !parent.as_os_str().is_empty());
     parents.try_for_each(|parent| disk.sync_dir(parent))
 }
@@ -237,19 +331,18 @@ impl Bucket for Folder {
     async fn read(&self, name: &str) -> Result<(ObjectInfo, Content), Error> {
         let (folder, name) = self.find(name)?;
         let missing = Error::Missing(format!("{}: it has no {name}", folder.path.display()));
-        let opened = folder.on_disk(move |disk, path| open(&**disk, path, &name));
+        let opened = OpenFile::open(&folder, move |disk, path| open(disk, path, &name));
         let (found, file) = opened.await?.ok_or(missing)?;
-        let reader = (Lane::start(&*self.world.lanes, "folder", file), 0, self.path.clone());
-        let pieces = stream::try_unfold(reader, |(lane, offset, path)| async move {
-            let read = lane.call(move |file| {
+        let pieces = stream::try_unfold((file, 0), |(file, offset)| async move {
+            let read = file.call(move |file| {
                 let mut bytes = vec![0; CHUNK_BYTES];
                 let count = file.read_at(&mut bytes, offset)?;
                 bytes.truncate(count);
-                Ok::<_, io::Error>(bytes)
+                Ok(bytes)
             });
-            let bytes = read.await.map_err(|error| failed(&path, &error))?;
+            let bytes = read.await?;
             let next = offset + bytes.len() as u64;
-            Ok::<_, Error>((!bytes.is_empty()).then(|| (Bytes::from(bytes), (lane, next, path))))
+            Ok::<_, Error>((!bytes.is_empty()).then(|| (Bytes::from(bytes), (file, next))))
         });
         let throttle = self.throttle.for_downloads();
         let paid = pieces.and_then(move |bytes| {
@@ -290,15 +383,16 @@ impl Bucket for Folder {
         let (folder, name) = self.find(name)?;
         let temporary = folder.path.join(format!("{UPLOAD_PREFIX}{:016x}", self.world.entropy.next_u64()));
         let path = temporary.clone();
-        let (file, created_dirs) = folder
-            .on_disk(move |disk, directory| {
-                let created_dirs = missing(&**disk, directory);
-                let opened = create(&**disk, directory, &created_dirs).and_then(|()| disk.open(&path, Open::CreateNew));
-                Ok((opened.inspect_err(|_| remove_empty(&**disk, &created_dirs))?, created_dirs))
-            })
-            .await?;
-        let lane = Lane::start(&*self.world.lanes, "folder", Output { file, length: 0 });
-        Ok(Box::new(FileUpload { folder, name, labels: labels.clone(), condition, temporary, created_dirs, lane }))
+        let opened = OpenFile::open(&folder, move |disk, directory| {
+            let created_dirs = missing(disk, directory);
+            let opened = create(disk, directory, &created_dirs).and_then(|()| disk.open(&path, Open::CreateNew));
+            let file = opened.inspect_err(|_| remove_empty(disk, &created_dirs))?;
+            disk.share(&path);
+            Ok(Some((created_dirs, file)))
+        });
+        let (created_dirs, file) = opened.await?.expect("it was created");
+        let labels = labels.clone();
+        Ok(Box::new(FileUpload { folder, name, labels, condition, temporary, created_dirs, file, length: 0 }))
     }
 
     async fn names(&self, prefix: &str) -> Result<Vec<String>, Error> {
@@ -413,31 +507,28 @@ impl Upload for FileUpload {
     async fn push(&mut self, mut bytes: Bytes) -> Result<(), Error> {
         while !bytes.is_empty() {
             let chunk = self.folder.throttle.next_chunk(&mut bytes).await;
-            let written = self.lane.call(move |output| {
-                output.file.write_at(&chunk, output.length)?;
+            let (offset, length) = (self.length, chunk.len() as u64);
+            let written = self.file.call(move |file| {
+                file.write_at(&chunk, offset)?;
                 // Start writing to the disk now. Otherwise the whole file would be synced at once in the end, and other
                 // syncs would wait for it.
-                output.file.begin_write(output.length, chunk.len() as u64);
-                output.length += chunk.len() as u64;
+                file.begin_write(offset, length);
                 Ok(())
             });
-            written.await.map_err(|error| failed(&self.folder.path, &error))?;
+            written.await?;
+            self.length += length;
         }
         Ok(())
     }
 
     async fn finish(&mut self) -> Result<(), Error> {
-        let synced = self.lane.call(|output| output.file.sync()).await;
-        synced.map_err(|error| failed(&self.folder.path, &error))?;
+        self.file.call(|file| file.sync()).await?;
         let name = self.name.clone();
         let temporary = self.temporary.clone();
         let condition = self.condition.clone();
         let labels = self.labels.clone();
         let now = self.folder.world.clock.now();
-        let lock = self.folder.lock().await?;
-        let placed = self.folder.on_disk(move |disk, path| {
-            let disk = &**disk;
-            let _lock = lock;
+        let placed = self.folder.locked(move |disk, path| {
             let found = head_file(disk, path, &name)?;
             if condition != Condition::None && condition != Condition::unchanged(found.as_ref()) {
                 return Ok(Err(Error::Changed));

@@ -75,9 +75,20 @@ struct Object {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct List {
-    #[serde(default)]
-    items: Vec<Object>,
+    kind: Option<String>,
+    /// Google leaves this out of an empty list.
+    items: Option<Vec<Object>>,
     next_page_token: Option<String>,
+}
+
+impl List {
+    /// Fails unless this is a list of objects. Any JSON object could be read as an empty one.
+    fn objects(self) -> Result<Vec<Object>, Error> {
+        match (self.kind.as_deref(), self.items) {
+            (Some("storage#objects"), items) | (None, items @ Some(_)) => Ok(items.unwrap_or_default()),
+            _ => Err(Error::Failed("the store's answer is no list of objects; check the endpoint".into())),
+        }
+    }
 }
 
 impl Gcs {
@@ -176,8 +187,8 @@ impl Gcs {
                 let Some(url) = url else { return Ok::<_, Error>(None) };
                 let list: Option<List> = gcs.get(&url).await?;
                 let list = list.ok_or_else(|| Error::Failed(format!("there is no bucket {}", gcs.bucket)))?;
-                let next = list.next_page_token.map(|next| format!("&pageToken={}", encoded(&next)));
-                Ok(Some((stream::iter(list.items.into_iter().map(Ok)), (gcs, next))))
+                let next = list.next_page_token.as_ref().map(|next| format!("&pageToken={}", encoded(next)));
+                Ok(Some((stream::iter(list.objects()?.into_iter().map(Ok)), (gcs, next))))
             }
         });
         let listed = pages.try_flatten().map_ok(|object: Object| ListedObject {
@@ -309,6 +320,17 @@ mod tests {
         let text =
             r#"{"items": [{"name": "a", "generation": "1", "size": "3", "timeCreated": "2026-12-21T14:03:00.5Z"}]}"#;
         let list: List = serde_json::from_str(text).unwrap();
-        assert_eq!(list.items[0].time_created.timestamp_millis(), 1_797_861_780_500);
+        assert_eq!(list.objects().unwrap()[0].time_created.timestamp_millis(), 1_797_861_780_500);
+    }
+
+    #[test]
+    fn only_a_list_of_objects_can_be_empty() {
+        for (text, is_list) in [
+            (r#"{"kind": "storage#objects"}"#, true),
+            (r#"{"kind": "storage#buckets"}"#, false),
+            (r#"{"status": "ok"}"#, false),
+        ] {
+            assert_eq!(serde_json::from_str::<List>(text).unwrap().objects().is_ok(), is_list, "{text}");
+        }
     }
 }

@@ -13,20 +13,24 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use http_body_util::{BodyExt, StreamBody};
 use hyper::body::Incoming;
-use hyper::header::{HeaderName, HeaderValue};
+use hyper::header::{AUTHORIZATION, HeaderName, HeaderValue};
+use hyper::{Method, StatusCode};
 use object_store::ClientOptions;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody, HttpService,
 };
 use parking_lot::Mutex;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use quick_xml::events::Event;
+use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::accounts::Accounts;
+use super::availability::Calls;
 use super::bandwidth::{Bandwidth, Priority, Throttle, ThrottledBody};
 use super::dialect::Dialect;
 use super::download::{OpenRange, download, download_in_steps};
-use super::refusal::Refusal;
+use super::refusal::{Refusal, WRONG_REGION};
 use super::retry::{AttemptError, Retries, RetryPolicy, Transfer};
 use super::token_client::TokenClient;
 use super::{Bucket, Content, Error, ObjectInfo};
@@ -53,6 +57,8 @@ pub struct Http {
     client: web::Client<ThrottledBody>,
     pub(crate) throttle: Throttle,
     pub(crate) accounts: Arc<Accounts>,
+    /// For an object store that is a directory.
+    pub(crate) calls: Calls,
     /// Header that makes the end of a multipart upload conditional. `object_store` has no option for it.
     condition: Arc<Mutex<Option<(HeaderName, HeaderValue)>>>,
     /// Whether an object store has demanded checksums with writes.
@@ -84,6 +90,7 @@ impl Http {
             client,
             throttle: Throttle::default(),
             accounts: Arc::default(),
+            calls: Calls::default(),
             condition: Arc::default(),
             checksums: Arc::default(),
             repeats_encryption: Arc::default(),
@@ -188,18 +195,19 @@ impl Http {
 #[async_trait]
 impl HttpService for Http {
     async fn call(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let ends_upload = request.method() == hyper::Method::POST
-            && request.uri().query().is_some_and(|query| query.contains("uploadId="));
+        let ends_upload =
+            request.method() == Method::POST && request.uri().query().is_some_and(|query| query.contains("uploadId="));
         let condition = self.condition.lock().clone();
         if let Some((name, value)) = condition.filter(|_| ends_upload) {
             request.headers_mut().insert(name, value);
         }
         // Every response but an object's content is read into memory as a whole, so its size is limited.
         let query = request.uri().query().unwrap_or_default();
-        let is_object =
-            request.method() == hyper::Method::GET && !LIST_PARAMETERS.iter().any(|list| query.contains(list));
+        let is_object = request.method() == Method::GET && !LIST_PARAMETERS.iter().any(|list| query.contains(list));
         let time_limit =
             RESPONSE_TIMEOUT + Duration::from_secs(request.body().content_length() as u64 / UPLOAD_RATE_MIN);
+        let is_head = request.method() == Method::HEAD;
+        let signature = request.headers().get(AUTHORIZATION).cloned();
         let request = request.map(|body| ThrottledBody::new(body, self.throttle.clone()));
         let began = Instant::now();
         let delay = request.body().delay.clone();
@@ -218,6 +226,16 @@ impl HttpService for Http {
         })?;
         let (head, body) = response.into_parts();
         self.accounts.note_response(head.status);
+        // Of a redirect, and of the refusal of a HEAD request, the library `object_store` passes on nothing useful.
+        if (head.status.is_redirection() || is_head && head.status == StatusCode::BAD_REQUEST)
+            && let Some(region) = other_region(head.headers.get(REGION_HEADER), signature.as_ref())
+        {
+            let mut refusal = HttpResponse::new(
+                format!("<Error><Code>{WRONG_REGION}</Code><Region>{region}</Region></Error>").into(),
+            );
+            *refusal.status_mut() = StatusCode::BAD_REQUEST;
+            return Ok(refusal);
+        }
         let most = if is_object && head.status.is_success() { usize::MAX } else { BUFFERED_BYTES_MAX };
         let reading: (Incoming, usize, Throttle) = (body, most, self.throttle.for_downloads());
         let frames = stream::unfold(reading, |(mut body, mut most, throttle)| async move {
@@ -236,6 +254,15 @@ impl HttpService for Http {
         let frames = frames.fuse();
         Ok(HttpResponse::from_parts(head, HttpResponseBody::new(StreamBody::new(frames))))
     }
+}
+
+/// The header in which S3 names the region of a bucket.
+const REGION_HEADER: &str = "x-amz-bucket-region";
+
+/// Returns the `region` that an object store has named, unless the request's `signature` is for that one.
+fn other_region<'a>(region: Option<&'a HeaderValue>, signature: Option<&HeaderValue>) -> Option<&'a str> {
+    let (region, signature) = (region?.to_str().ok()?, signature?.to_str().ok()?);
+    (!region.is_empty() && !signature.contains(&format!("/{region}/s3/"))).then_some(region)
 }
 
 fn timed_out() -> HttpError {
@@ -294,18 +321,60 @@ pub(crate) async fn read_body(body: HttpResponseBody) -> Result<Bytes, AttemptEr
     body.bytes().await.map_err(|error| AttemptError::no_response(describe(&error)))
 }
 
+/// Reads an XML document whose root has the name `root`. Any server can answer with 200, and most fields are optional, so
+/// only that name proves that the answer is what was asked for.
+pub(crate) fn read_xml<T: DeserializeOwned>(body: &[u8], root: &str) -> Result<T, String> {
+    let mut reader = quick_xml::Reader::from_reader(body);
+    let found = loop {
+        match reader.read_event() {
+            Ok(Event::Start(tag) | Event::Empty(tag)) => {
+                break String::from_utf8_lossy(tag.local_name().as_ref()).into_owned();
+            }
+            Ok(Event::Eof) | Err(_) => return Err(format!("the store's answer is no <{root}>")),
+            Ok(_) => {}
+        }
+    };
+    if found != root {
+        return Err(format!("the store's answer is <{found:.40}> instead of <{root}>"));
+    }
+    quick_xml::de::from_reader(body).map_err(|error| format!("the store's <{root}> can't be read: {error}"))
+}
+
 /// Reads an error response of S3 or Azure.
 pub(crate) async fn refusal_in(response: HttpResponse) -> AttemptError {
     let status = response.status();
     // Azure's response to a HEAD request has the error code in a header, because it has no body.
     let code = header(&response, "x-ms-error-code").to_string();
+    let region = format!("<Region>{}</Region>", header(&response, REGION_HEADER));
     let body = read_body(response.into_body()).await.unwrap_or_default();
-    let refusal = Refusal::from_xml(status, &String::from_utf8_lossy(&body));
+    // The region in the body counts, if there is one.
+    let refusal = Refusal::from_xml(status, &(String::from_utf8_lossy(&body).into_owned() + &region));
     if body.is_empty() { Refusal { code, ..refusal } } else { refusal }.into()
 }
 
 impl From<object_store::Error> for AttemptError {
     fn from(error: object_store::Error) -> Self {
         Refusal::behind(&error).map_or_else(|| Self::no_response(describe(&error)), Self::from)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::de::IgnoredAny;
+
+    use super::*;
+
+    #[test]
+    fn only_the_document_that_was_asked_for_is_believed() {
+        for (body, is_list) in [
+            ("<?xml version='1.0'?>\n<!-- x --><List xmlns='n'></List>", true),
+            ("<s3:List xmlns:s3='n'/>", true),
+            ("<ListAllMyBucketsResult><List/></ListAllMyBucketsResult>", false),
+            ("<!DOCTYPE html><html><body>Welcome</body></html>", false),
+            ("ok", false),
+            ("", false),
+        ] {
+            assert_eq!(read_xml::<IgnoredAny>(body.as_bytes(), "List").is_ok(), is_list, "{body}");
+        }
     }
 }

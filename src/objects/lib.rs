@@ -14,6 +14,7 @@
 //! [`bandwidth`] can be limited for all kinds of object stores.
 
 mod accounts;
+mod availability;
 pub(crate) mod aws;
 pub mod azure;
 pub mod bandwidth;
@@ -47,6 +48,7 @@ use futures::TryStreamExt;
 use futures::future::join_all;
 use futures::stream::BoxStream;
 
+pub use availability::answered;
 pub use checks::with_scheme;
 pub use http::Http;
 pub use location::Location;
@@ -145,6 +147,10 @@ pub enum Error {
     /// hold.
     #[error("{0}")]
     Locked(Refusal),
+    /// The object store doesn't answer, answers only with errors of its own, or its directory isn't there. That says
+    /// nothing about any object.
+    #[error("the store is unavailable: {0}")]
+    Unavailable(String),
     /// Any other refusal.
     #[error("{0}")]
     Refused(Refusal),

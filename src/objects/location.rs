@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::fmt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::azure::{self, Azure};
@@ -84,25 +84,29 @@ impl Location {
             Self::S3(settings) => Box::new(S3::open(http, settings)?),
             Self::Gcs(settings) => Box::new(Gcs::open(http, settings)?),
             Self::Azure(settings) => Box::new(Azure::open(http, settings)?),
-            Self::Folder { directory, .. } => {
-                Box::new(Folder::open(http.world(), directory).throttled(http.throttle.clone()))
-            }
+            Self::Folder { directory, .. } => Box::new(Folder::open_with(http, directory)),
             Self::Encrypted(inner, keys) => {
                 Box::new(Encrypted::new(http.world().disk.clone(), inner.open(http)?, keys))
             }
         })
     }
 
-    /// Checks the settings before the first backup. Also creates the directory, if backups go to one.
-    pub fn prepare(&self, http: &Http) -> Result<(), Error> {
+    /// Checks the settings before the first backup, without asking the object store.
+    pub fn check(&self, http: &Http) -> Result<(), Error> {
         match self {
-            Self::Folder { directory, .. } => Folder::prepare(&*http.world().disk, directory),
-            Self::Encrypted(inner, keys) => {
-                inner.prepare(http)?;
-                Encrypted::new(http.world().disk.clone(), inner.open(http)?, keys).check()
-            }
+            Self::Encrypted(inner, keys) => Encrypted::new(http.world().disk.clone(), inner.open(http)?, keys).check(),
             _ => self.open(http).map(drop),
         }
+    }
+
+    /// Returns the directory, if the object store is one.
+    pub fn directory(&self) -> Option<&Path> {
+        if let Self::Folder { directory, .. } = self.unencrypted() { Some(directory) } else { None }
+    }
+
+    /// If backups go to a directory, checks that it can be written to, and `creates` it if that is allowed. This blocks.
+    pub fn prepare(&self, disk: &dyn Disk, creates: bool) -> Result<(), Error> {
+        self.directory().map_or(Ok(()), |directory| Folder::prepare(disk, directory, creates))
     }
 
     /// Returns rqlite's name for the label that holds the index of a backup.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Labels;
 use rqlite_base::world::Disk;
-use rqlite_base::world::disk::{read_small, replace_small};
+use rqlite_base::world::disk::{read_small, replace_small_with};
 
 pub(crate) const METADATA: &str = "METADATA.json";
 
@@ -64,6 +64,7 @@ impl Metadata {
     }
 
     pub(crate) fn write(&self, disk: &dyn Disk, directory: &Path) -> io::Result<()> {
-        replace_small(disk, &directory.join(METADATA), &serde_json::to_vec(self).map_err(io::Error::other)?)
+        let bytes = serde_json::to_vec(self).map_err(io::Error::other)?;
+        replace_small_with(disk, &directory.join(METADATA), &bytes, |file| disk.share(file))
     }
 }

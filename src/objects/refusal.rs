@@ -41,6 +41,16 @@ const RANGE_IGNORED: &str = "Received non-partial response when range requested"
 /// Error codes of a 403 that the same request would get again.
 const LASTING: [&str; 3] = ["SignatureDoesNotMatch", "InvalidAccessKeyId", "AuthenticationFailed"];
 
+/// Error codes that say that the bucket is in another region. The first is our own, for a refusal without a body.
+pub(crate) const WRONG_REGION: &str = "WrongRegion";
+const REGION_CODES: [&str; 5] = [
+    WRONG_REGION,
+    "AuthorizationHeaderMalformed",
+    "IllegalLocationConstraintException",
+    "InvalidRegion",
+    "PermanentRedirect",
+];
+
 /// Storage classes whose objects have to be restored before they can be read.
 const COLD_CLASSES: [&str; 2] = ["GLACIER", "DEEP_ARCHIVE"];
 
@@ -65,7 +75,13 @@ impl Refusal {
             text.split_once(&format!("</{tag}>"))?.0.lines().next()
         };
         let [code, message] = ["Code", "Message"].map(|tag| between(tag).unwrap_or_default().into());
-        Self { status: Some(status), code, message, subject: Box::default() }
+        let refusal = Self { status: Some(status), code, message, subject: Box::default() };
+        match between("Region").filter(|_| REGION_CODES.contains(&&*refusal.code)) {
+            Some(region) => refusal.with_hint(&format!(
+                "the bucket is in the region {region}; add region={region} to the URL, or \"region\" to the settings"
+            )),
+            None => refusal,
+        }
     }
 
     /// Reads a response of Google's JSON API.

@@ -51,7 +51,7 @@ pub trait RetryPolicy: Send + Sync {
     fn waiting(&self, error: &Error, is_first: bool) {
         if is_first {
             let limit = go::Duration::from_std(self.limit());
-            tracing::warn!("the object store is unavailable: {error}; retrying for up to {limit}");
+            tracing::warn!("{error}; retrying for up to {limit}");
         }
     }
 
@@ -81,6 +81,13 @@ impl AttemptError {
     /// Returns an error that is never retried, whatever status the object store has sent.
     pub(crate) fn permanent(error: Error) -> Self {
         Self { error, status: Some(200) }
+    }
+
+    /// Turns the last failure of a request that is given up into the state of the object store.
+    fn outage(&self) -> Self {
+        let is_known = matches!(self.error, Error::Unavailable(_));
+        let error = if is_known { self.error.clone() } else { Error::Unavailable(self.error.to_string()) };
+        Self { error, status: self.status }
     }
 
     pub(crate) fn cause(&self) -> Option<Cause> {
@@ -205,17 +212,17 @@ impl Backoff {
         let has_transfer = self.retries.transfers.load(Ordering::Relaxed) > 0;
         self.tries += 1;
         if self.tries >= ATTEMPTS_MIN && (!has_transfer || failing >= policy.limit()) {
-            return Err(failed);
+            return Err(failed.outage());
         }
         let is_outage = has_transfer && (self.tries >= ATTEMPTS_MIN || failing >= OUTAGE_AFTER);
         if is_outage {
             let mut shared = self.retries.outage.lock();
             let known = shared.upgrade();
-            policy.waiting(&failed.error, known.is_none());
+            policy.waiting(&failed.outage().error, known.is_none());
             *shared = Arc::downgrade(self.outage.insert(known.unwrap_or_default()));
         }
         sleep(BACKOFF_MAX.min(BACKOFF_MIN * (1 << self.tries.min(ATTEMPTS_MIN + 1)) / 2)).await;
-        if is_outage && !policy.is_wanted() { Err(failed) } else { Ok(()) }
+        if is_outage && !policy.is_wanted() { Err(failed.outage()) } else { Ok(()) }
     }
 
     async fn wait_after_refusal(&mut self, failed: AttemptError) -> Result<(), AttemptError> {

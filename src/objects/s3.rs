@@ -25,7 +25,7 @@ use super::aws::{Aws, Profile, partition};
 use super::clients::{Clients, ENCRYPTION_HEADER};
 use super::dialect::unquoted;
 use super::download::OpenRange;
-use super::http::{describe, encoded, header, read_body, refusal_in};
+use super::http::{describe, encoded, header, read_body, read_xml, refusal_in};
 use super::parts::S3Upload;
 use super::refusal::{Cause, is_cold};
 use super::retry::AttemptError;
@@ -254,8 +254,11 @@ impl S3 {
 
     /// Requests a list, with these parameters. The library `object_store` isn't used for this: it has no call for some
     /// lists, and its other lists end at the first name that it doesn't understand, such as `a//b`.
-    async fn list<T: DeserializeOwned>(&self, parameters: &str) -> Result<T, Error> {
-        self.request(parameters).await.map_err(|failed| match failed.error {
+    async fn list<T: DeserializeOwned>(&self, parameters: &str, root: &str) -> Result<T, Error> {
+        self.request(parameters, root).await.map_err(|failed| match failed.error {
+            Error::Failed(why) if !self.settings.force_path_style && !self.settings.endpoint.is_empty() => {
+                Error::Failed(format!("{why}; check the endpoint, or set force_path_style=true"))
+            }
             Error::Forbidden(why) if matches!(&*why.code, "" | "AccessDenied") => {
                 Error::Forbidden(why.with_hint("the account may not list objects"))
             }
@@ -263,12 +266,12 @@ impl S3 {
         })
     }
 
-    /// Sends a GET request with these parameters to the bucket, and reads the response.
-    async fn request<T: DeserializeOwned>(&self, parameters: &str) -> Result<T, AttemptError> {
+    /// Sends a GET request with these parameters to the bucket, and reads the response, which has this `root`.
+    async fn request<T: DeserializeOwned>(&self, parameters: &str, root: &str) -> Result<T, AttemptError> {
         let target = format!("?{parameters}");
         let attempt = || async { read_body(self.attempt(Method::GET, &target).await?.into_body()).await };
         let body = self.http.retries.run(attempt).await?;
-        quick_xml::de::from_reader(&body[..]).map_err(|error| AttemptError::permanent(Error::Failed(error.to_string())))
+        read_xml(&body, root).map_err(|why| AttemptError::permanent(Error::Failed(why)))
     }
 
     /// Sends a request without a body once. `target` follows the URL of the bucket.
@@ -338,7 +341,7 @@ impl S3 {
             let parameters = format!("{parameters}{position}");
             async move {
                 let Some(asked) = asked else { return Ok::<_, Error>(None) };
-                let page: Page = s3.list(&parameters).await?;
+                let page: Page = s3.list(&parameters, "ListBucketResult").await?;
                 let next = page.next(&asked)?;
                 Ok(Some((stream::iter(page.contents.into_iter().map(Ok)), (s3, next))))
             }
@@ -449,8 +452,8 @@ impl Bucket for S3 {
     }
 
     async fn rules(&self) -> Option<Rules> {
-        let versioning = self.request::<S3Versioning>("versioning=").await;
-        let lifecycle = match self.request::<S3Lifecycle>("lifecycle=").await {
+        let versioning = self.request::<S3Versioning>("versioning=", "VersioningConfiguration").await;
+        let lifecycle = match self.request::<S3Lifecycle>("lifecycle=", "LifecycleConfiguration").await {
             Ok(lifecycle) => Some(lifecycle.rules()),
             Err(AttemptError { status: Some(404), .. }) => Some(Vec::new()),
             Err(_) => None,
@@ -544,7 +547,8 @@ impl Bucket for S3 {
 
     async fn remove_unfinished(&self, name: &str, now: UnixTime) -> Result<(), Error> {
         let prefix = encoded(split(name).0);
-        let Unfinished { uploads } = self.list(&format!("prefix={prefix}&uploads=")).await?;
+        let Unfinished { uploads } =
+            self.list(&format!("prefix={prefix}&uploads="), "ListMultipartUploadsResult").await?;
         for UnfinishedUpload { key, upload_id, initiated } in uploads {
             let is_old = (now.as_secs() as i64) > initiated.timestamp() + ABANDONED_AFTER.as_secs() as i64;
             // Other uploads belong to other programs, and must stay. If `name` ends with a slash, it is a directory of

@@ -126,6 +126,8 @@ struct NodeFile {
     begins_with: String,
     /// The value of `-at` that went with it.
     begins_at: String,
+    /// The last location of backups whose directory this node has created, or found usable.
+    prepared_store: String,
     /// Set while the files of an [`unused`] node are being removed.
     is_discarded: bool,
     /// When the directory `db` was created, if the file system records that. A copy of the data directory has a later
@@ -220,6 +222,20 @@ impl DataDir {
         Ok(!self.node.begins_with.is_empty())
     }
 
+    /// Whether the node in the directory at `path` has prepared the store at `location` before. If that is missing now,
+    /// it is away, and must not be created anew.
+    pub fn has_prepared(disk: &dyn Disk, path: &Path, location: &str) -> bool {
+        NodeFile::read(disk, path).is_ok_and(|node| node.is_some_and(|node| node.prepared_store == location))
+    }
+
+    /// Records that for [`Self::has_prepared`]. After a failure, the next start prepares the store again.
+    pub fn note_prepared_store(&mut self, world: &World, location: &str) {
+        if self.node.prepared_store != location {
+            self.node.prepared_store = location.into();
+            drop(self.node.write(&*world.disk, &self.path));
+        }
+    }
+
     /// Returns where the backup is that this node was to start from; empty if there is none.
     pub fn begins_with(&self) -> &str {
         &self.node.begins_with
@@ -259,6 +275,7 @@ impl NodeFile {
         let begins_with = node["begins_with"].as_str().unwrap_or_default().into();
         let created = node["created"].as_u64();
         let begins_at = node["begins_at"].as_str().unwrap_or_default().into();
+        let prepared_store = node["prepared_store"].as_str().unwrap_or_default().into();
         let is_discarded = node["discarded"] == true;
         Ok(Some(Self {
             node_id: node_id.into(),
@@ -267,6 +284,7 @@ impl NodeFile {
             began_with_instance,
             begins_with,
             begins_at,
+            prepared_store,
             is_discarded,
             created,
         }))
@@ -279,8 +297,17 @@ impl NodeFile {
     }
 
     fn write(&self, disk: &dyn Disk, path: &Path) -> Result<(), Error> {
-        let Self { node_id, is_complete, instance, began_with_instance, begins_with, begins_at, is_discarded, created } =
-            self;
+        let Self {
+            node_id,
+            is_complete,
+            instance,
+            began_with_instance,
+            begins_with,
+            begins_at,
+            prepared_store,
+            is_discarded,
+            created,
+        } = self;
         let mut node = json!({"format": FORMAT, "node_id": node_id, "instance": instance, "complete": is_complete});
         if *began_with_instance {
             node["began_with_instance"] = json!(true);
@@ -290,6 +317,9 @@ impl NodeFile {
         }
         if !begins_at.is_empty() {
             node["begins_at"] = json!(begins_at);
+        }
+        if !prepared_store.is_empty() {
+            node["prepared_store"] = json!(prepared_store);
         }
         if *is_discarded {
             node["discarded"] = json!(true);

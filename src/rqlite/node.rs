@@ -60,9 +60,13 @@ use crate::world::{World, spawn};
 /// limit is a quarter of the free space instead, because the whole database can change during a read.
 const KEPT_BYTES: u64 = 1 << 30;
 
-/// How long a graceful shutdown may take. Only the last checkpoint and a removal from the cluster get more time after
-/// it.
+/// How long a graceful shutdown may take. Only the log archive, the last checkpoint and a removal from the cluster get
+/// more time.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
+
+/// How long after the signal a node gives up on the last upload to the log archive. The program ends by force after 50
+/// seconds, and the files in `packaging` allow a minute.
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// How long a shutdown waits for requests that other nodes have forwarded, such as a backup that is being sent.
 const FORWARDED_TIMEOUT: Duration = Duration::from_secs(5);
@@ -110,6 +114,9 @@ pub enum Error {
     Restore(String),
     #[error(transparent)]
     Leave(#[from] cluster::leave::Failed),
+    /// The node has stopped as asked, but the log archive may lack acknowledged writes.
+    #[error("{0}")]
+    Unarchived(String),
     /// The node was asked to stop while it was joining or forming a cluster.
     #[error("clustering failure: {0}")]
     Canceled(&'static str),
@@ -135,7 +142,7 @@ fn reported<E: Display>(variant: fn(String) -> Error) -> impl Fn(E) -> Error {
 ///
 /// Start: lock the data directory, serve HTTP, open the log and the database, replay the log, form or join a cluster.
 /// Stop: let open transactions finish, close HTTP, write what is queued, hand over leadership, leave the cluster if the
-/// flags say so, answer the last requests, make a last checkpoint, stop Raft.
+/// flags say so, answer the last requests, finish the log archive, make a last checkpoint, stop Raft.
 ///
 /// The future is a trait object, so that the compiler generates its code once, and not again in each program that runs
 /// nodes.
@@ -146,7 +153,7 @@ pub fn run(
     announce: Box<dyn FnOnce(&str) + Send>,
 ) -> BoxFuture<'static, Result<(), Error>> {
     Box::pin(async move {
-        let auto = match inputs::read_auto(&world, &config)? {
+        let auto = match inputs::read_auto(&world, &mut config).await? {
             None => standby::default_backups(&world, &mut config)?,
             given => given,
         };
@@ -247,12 +254,22 @@ async fn run_with(
     // The health check ends when a stop is requested, so that a stopping node doesn't log that it isn't ready.
     spawn(select(Box::pin(stop_requested(stop.clone())), health::watch(api.clone())));
 
+    let signalled = spawn(stop_requested(stop.clone()).map(|()| Instant::now()));
+    let archive_deadline = async { signalled.await.unwrap_or_else(|_| Instant::now()) + ARCHIVE_TIMEOUT };
+
     let summary = summary::lines(&config, &api.auth, auto.as_ref().and_then(|auto| auto.backup.as_ref()));
+    let archives = backups.as_ref().is_some_and(|settings| settings.get().backup.history.is_some());
+    let may_owe_writes = archives && follow.is_none() && directory::has_data(&world, &config);
     let mut directory = None;
     let opened = async {
         wait_for_space(&world, &config, &api).await;
         let own = directory.insert(locked.take_over(&nodes, &config, &mut *peers, &api).await?);
         open(&world, &nodes, &config, &api, own, Services { auto, backups, cdc, follow }, shares.reads).await
+    };
+    // Only an open store can tell whether an earlier process has left writes that the log archive lacks.
+    let open_given_up = async {
+        stop_requested(stop.clone()).await;
+        sleep(if may_owe_writes { SHUTDOWN_TIMEOUT } else { Duration::ZERO }).await;
     };
     let (store, restore) = tokio::select! {
         biased;
@@ -265,13 +282,20 @@ async fn run_with(
             if !is_lasting && is_short() { Error::DiskFull(error.to_string()) } else { error }
         })?,
         // The node hasn't acknowledged anything yet, and the next start completes whatever this one has begun.
-        () = stop_requested(stop.clone()) => {
+        () = open_given_up => {
             // The node may be applying a slow entry. The next start must not count that as a crash.
             let _ = world.disk.remove(&Paths::new(&config.data_dir).applying());
-            return Ok(cluster::leave::without_store(&config.node_id, config.leave)?);
+            cluster::leave::without_store(&config.node_id, config.leave)?;
+            let unknown = "the log archive may lack writes: the node was stopped before it could look";
+            return if may_owe_writes { Err(backups::unarchived(&config, unknown)) } else { Ok(()) };
         }
     };
     let Open { queue, cluster: client, .. } = api.open.get().expect("the store is open");
+    if may_owe_writes && *stop.borrow() {
+        drop(http_open);
+        let archived = close_early(&api, serving, archive_deadline.await).await;
+        return archived.and(cluster::leave::without_store(&config.node_id, config.leave).map_err(Error::from));
+    }
     let mut announce = Some(announce);
     let mut announce = || announce.take().into_iter().for_each(|announce| announce(&config.http_adv));
     if let Some(standby) = api.standby() {
@@ -314,12 +338,8 @@ async fn run_with(
             let has_found_leader = store.is_leader() || store.leadership().last_contact().is_some();
             if !has_found_leader || !store.leadership().is_member() {
                 drop(forming);
-                // Even without a leader, the node may have accepted requests from clients. Let those finish.
                 drop(http_open);
-                let _ = serving.await;
-                queue.close().await;
-                store.close().await;
-                return Err(canceled(&config));
+                return close_early(&api, serving, archive_deadline.await).await.and(Err(canceled(&config)));
             }
             // A restarted member serves clients, and may even lead, before its request to join is answered. It
             // therefore stops like any other member. A removal has to wait for that answer, though, because a request
@@ -359,6 +379,7 @@ async fn run_with(
         }
     }
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
+    store.archive().begin_stop();
     let restriction = store.members().finish_open_work().await;
     tracing::info!("closing HTTP service on {}", api.bound);
     drop(http_open);
@@ -371,12 +392,13 @@ async fn run_with(
         serving.clone().await;
     }
     queue.close().await;
-    if let Some(backups) = api.backups() {
-        backups.record_stop().await;
+    // A successor writes the heartbeat anew, so it is released first. A single node releases it only when the store has
+    // everything, because a standby may then be promoted at once.
+    let has_others = store.members().list().len() > 1;
+    if let Some(backups) = api.backups().filter(|_| has_others) {
+        backups.release_name().await;
     }
-    if restriction.is_some() {
-        store.archive_before_hand_over().await;
-    }
+    store.archive().flush_briefly().await;
     let left = cluster::leave::leave(&store, client, config.leave, deadline).await;
     let has_successor = restriction.is_some() && store.leader().is_some_and(|leader| leader.id != store.id());
     drop(restriction);
@@ -384,13 +406,29 @@ async fn run_with(
     let forwarded = timeout(FORWARDED_TIMEOUT, closing.closed());
     let dispensable = OptionFuture::from(has_successor.then(|| cluster::leave::wait_until_dispensable(&store, client)));
     let _ = timeout_at(deadline, async { tokio::join!(serving, forwarded, dispensable) }).await;
-    left?;
+    let archived = backups::finish(&api, archive_deadline.await).await;
+    if let Some(backups) = api.backups().filter(|_| archived.is_ok()) {
+        backups.release_name().await;
+    }
     store.close_by(deadline).await;
+    archived.and(left.map_err(Error::from))?;
     if let Some(reporter) = reporter {
         reporter.finish().await;
     }
     drop(directory);
     if is_join_unanswered { Err(canceled(&config)) } else { Ok(()) }
+}
+
+/// Stops a node that hasn't found its cluster yet, and whose HTTP port is closed.
+async fn close_early(api: &Api, serving: impl Future, archive_deadline: Instant) -> Result<(), Error> {
+    let Open { store, queue, .. } = api.open.get().expect("the store is open");
+    store.archive().begin_stop();
+    // Even without a leader, the node may have accepted requests from clients. Let those finish.
+    serving.await;
+    queue.close().await;
+    let archived = backups::finish(api, archive_deadline).await;
+    store.close().await;
+    archived
 }
 
 /// Returns the error of a node that stops without knowing whether it has joined a cluster. Also logs a warning if the
@@ -433,7 +471,10 @@ async fn only_read(
     }
     // This node's Raft has stopped, so there is no leadership to hand over. The other nodes can still remove it.
     let options = cluster::leave::Options { step_down: false, ..config.leave };
-    Ok(cluster::leave::leave(store, client, options, Instant::now() + SHUTDOWN_TIMEOUT).await?)
+    let signalled = Instant::now();
+    store.archive().begin_stop();
+    let left = cluster::leave::leave(store, client, options, signalled + SHUTDOWN_TIMEOUT).await;
+    backups::finish(api, signalled + ARCHIVE_TIMEOUT).await.and(left.map_err(Error::from))
 }
 
 /// Waits for disk space, for about a minute at most, if this node's process has ended on a full disk at least twice in
@@ -565,6 +606,9 @@ async fn open(
         )?,
         _ => false,
     };
+    if let Some(location) = auto.as_ref().and_then(|auto| auto.prepared.as_ref()) {
+        data_dir.note_prepared_store(world, location);
+    }
     let memory = memory(world, config);
     let reads = store::memory::for_reads(memory);
     let wanted = config.readers_max.unwrap_or(usize::MAX);

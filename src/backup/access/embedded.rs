@@ -35,7 +35,9 @@ pub(crate) async fn head(bucket: &dyn Bucket, name: &str) -> Result<Option<Objec
     if !found.labels.keys().any(|label| label.contains("rqlite") || label == "id") {
         found.labels = match timelines::read_header(bucket, name).await {
             Ok(embedded) => embedded.and_then(|embedded| serde_json::from_slice(&embedded).ok()).unwrap_or_default(),
-            Err(unpack::Error::Store(error @ (objects::Error::Failed(_) | objects::Error::Refused(_)))) => {
+            Err(unpack::Error::Store(
+                error @ (objects::Error::Failed(_) | objects::Error::Refused(_) | objects::Error::Unavailable(_)),
+            )) => {
                 return Err(error);
             }
             Err(_) => Labels::new(),

@@ -1,9 +1,10 @@
 //! Turns the URL of a store into the configuration file that it stands for, with the recommended settings.
 
 use std::collections::BTreeMap;
-use std::path::{self, Path};
+use std::io;
+use std::path::{self, Path, PathBuf};
 
-use percent_encoding::percent_decode_str;
+use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use crate::recovery::restore_error::Cause;
@@ -47,14 +48,13 @@ pub(super) fn settings(world: &World, given: &Path) -> Result<Value, Cause> {
         let directory = path::absolute(given)?.to_string_lossy().into_owned();
         return recommended("file", &directory, BTreeMap::new(), |_| None);
     }
-    let settings = parse(&given.to_string_lossy(), |name| world.host.env(name))?;
-    // A directory that was created here could hide a volume that isn't mounted.
-    match settings["sub"]["dir"].as_str() {
-        Some(directory) if !world.disk.exists(Path::new(directory))? => {
-            Err(format!("the directory {directory} doesn't exist; mount its volume, or create it").into())
-        }
-        _ => Ok(settings),
-    }
+    parse(&given.to_string_lossy(), |name| world.host.env(name))
+}
+
+/// Returns the URL of the store in `directory`.
+pub(super) fn of_directory(directory: &Path) -> io::Result<PathBuf> {
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%').add(b'?').add(b' ');
+    Ok(format!("file://{}", utf8_percent_encode(&path::absolute(directory)?.to_string_lossy(), ESCAPED)).into())
 }
 
 /// No error repeats a value, which could be a secret in the wrong place.

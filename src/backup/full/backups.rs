@@ -93,7 +93,7 @@ impl AutoBackups {
     }
 
     /// Lets a successor make the full backups at once, because this node is stopping.
-    pub async fn record_stop(&self) {
+    pub async fn release_name(&self) {
         if self.store.is_leader() {
             drop(timeout(STOP_TIMEOUT, async { self.job.prefix.release(&*self.bucket()?).await }).await);
         }
@@ -325,6 +325,9 @@ impl AutoBackups {
                     tracing::info!("{}: {text}", self.location);
                 }
                 self.health().enforces_conditions = Some(ignored.is_none());
+                if let Some(archiver) = self.archiver() {
+                    archiver.health().enforces_conditions = Some(ignored.is_none());
+                }
             }
             Err(error) => tracing::debug!("cannot test the conditional writes of {}: {error}", self.location),
         }

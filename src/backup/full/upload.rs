@@ -27,6 +27,7 @@ use crate::recovery::full_backup::{self, FullBackup};
 use rqlite_base::world::UnixTime;
 use rqlite_db::backup::Format;
 use rqlite_objects::{Bucket, Error, Labels, ObjectInfo, remove_unless_locked};
+use rqlite_store::Store;
 use rqlite_store::backup::{Backup, DatabaseState, Options, SealedBackup};
 
 /// Label of a copy: the version of the object that was copied.
@@ -129,7 +130,7 @@ impl<'a> Upload<'a> {
         sweep(self.bucket, &self.prefix, self.now).await;
         let capabilities = self.backups.capabilities();
         progress.lock().total_bytes = seal.size;
-        let content = content(backup, labels.clone(), progress.clone());
+        let content = content(&self.backups.store, backup, labels.clone(), progress.clone());
         let replaced = replaced.map(|(_, found)| found);
         let bytes = publish(self.bucket, &name, labels.clone(), replaced, capabilities, seal.size, content).await?;
         // A recovery also finds a backup that isn't confirmed, and the recorder reports its failure.
@@ -282,11 +283,16 @@ impl<'a> Upload<'a> {
 /// Returns the bytes of a backup with these `labels`. Fails at the end if this node lost leadership meanwhile: another
 /// leader may have acknowledged writes that the backup lacks.
 fn content(
+    store: &Store,
     backup: Backup,
     labels: Labels,
     progress: Arc<Mutex<UploadProgress>>,
 ) -> impl Stream<Item = Result<Bytes, RoundError>> + Send {
-    stream::try_unfold((backup, Some(labels), progress), |(mut backup, labels, progress)| async move {
+    stream::try_unfold((backup, Some(labels), progress), move |(mut backup, labels, progress)| async move {
+        // The log archive has a stop's last writes sooner, and needs the link for them.
+        if store.archive().is_wanted() && store.archive().is_stopping() {
+            return Err(RoundError::Early);
+        }
         match backup.next().await? {
             Some(piece) => {
                 let piece = if let Some(labels) = labels { embedded::embed(&labels, piece) } else { piece };

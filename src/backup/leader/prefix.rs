@@ -272,8 +272,8 @@ impl Prefix {
     /// Frees the name because this node stops. If the cluster goes on, its next leader holds the name again.
     pub(crate) async fn release(&self, bucket: &dyn Bucket) -> Result<(), Error> {
         let mut watch = self.watch.lock().await;
-        watch.is_released = true;
-        if let Some(view) = self.recorder.view()
+        if !std::mem::replace(&mut watch.is_released, true)
+            && let Some(view) = self.recorder.view()
             && self.is_held()
             && let Some(found) = head_if_allowed(bucket, &heartbeat_name(self.settings.location.name())).await?
             && found.labels.get(CLUSTER).is_some_and(|holder| *holder == *view.leader.cluster)

@@ -55,6 +55,9 @@ pub trait Job {
     /// The beginning of the message about a failure. The location is appended to it.
     const FAILURE_PREFIX: &'static str;
 
+    /// Whether the last leader goes on without a quorum while it stops.
+    const FINISHES_ALONE: bool = false;
+
     /// Uploads what is new.
     fn round(&self, memory: &mut Self::Memory) -> impl Future<Output = Result<(), RoundError>> + Send;
 
@@ -227,6 +230,10 @@ where
         sleep(PANIC_PAUSE).await;
     }
 
+    fn is_on_duty(&self) -> bool {
+        if Self::FINISHES_ALONE { self.store.archive().may_upload() } else { self.store.is_leader() }
+    }
+
     async fn publish(&self, interval: Duration, mut memory: <Self as Job>::Memory) {
         let mut next = Instant::now();
         let mut backoff = BACKOFF_MIN;
@@ -254,7 +261,7 @@ where
                 backoff = BACKOFF_MIN;
             }
             let mut outcome = Ok(());
-            if self.store.is_leader() {
+            if self.is_on_duty() {
                 let now = self.world.clock.now();
                 _ = self.health().begun.get_or_insert(now);
                 let asked = self.rounds.count();
@@ -270,7 +277,7 @@ where
             let now = Instant::now();
             let mut is_refused = false;
             due = next;
-            let is_leader = self.store.is_leader();
+            let is_leader = self.is_on_duty();
             match outcome {
                 _ if !is_leader => {
                     Self::forget(&mut memory);
@@ -301,7 +308,11 @@ where
             if !is_leader {
                 // A new leader runs its first round at once. If it was started from an old disk, it must notice that
                 // before it has written so many entries that its state seems newer than the stored backup.
-                self.store.wait_for_leadership().await;
+                tokio::select! {
+                    biased;
+                    () = self.store.wait_for_leadership() => {}
+                    () = self.store.archive().wait_until_alone(), if Self::FINISHES_ALONE => {}
+                }
                 due = Instant::now();
                 wait_if_empty = NEW_LEADER_WAIT;
                 continue;
@@ -385,13 +396,13 @@ impl RetryPolicy for WhileLeading {
     }
 
     fn is_wanted(&self) -> bool {
-        self.store.is_leader()
+        self.store.archive().may_upload()
     }
 
     fn waiting(&self, error: &Error, _is_first: bool) {
         if self.is_wanted() {
             let limit = go::Duration::from_std(self.limit);
-            let text = format!("the store is unavailable: {error}; the transfer waits for up to {limit}");
+            let text = format!("{error}; the transfer waits for up to {limit}");
             self.errors.report(UploadError { text, is_outage: true });
         }
     }

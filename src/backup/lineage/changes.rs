@@ -101,6 +101,7 @@ impl Record {
         source.status = status;
         source.history = leader.history.clone();
         source.writer.clone_from(&leader.process);
+        self.forget_stops(leader, own.is_none());
         Ok(true)
     }
 

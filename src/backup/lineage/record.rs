@@ -1,10 +1,11 @@
 //! The record of all sources. `docs/reference/archive-format.md` describes how it is stored.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::history::{History, Writes};
+use super::stops::Stop;
 use rqlite_store::ids::{ClusterId, RunId, TimelineId};
 use rqlite_store::origin::Origin;
 use rqlite_store::points::{EntryId, Mark};
@@ -26,6 +27,9 @@ pub(crate) struct Record {
     pub has_adopted: bool,
     /// The clusters whose own `adopt` is a leftover, because they have made the full backups with it.
     pub adopters: BTreeSet<ClusterId>,
+    /// For each cluster, the last stop that has begun while the log archive lacked writes.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub stops: BTreeMap<ClusterId, Stop>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]

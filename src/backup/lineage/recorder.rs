@@ -40,6 +40,8 @@ pub(crate) struct Recorder {
     /// Held during an update.
     cache: tokio::sync::Mutex<Cache>,
     is_stale: AtomicBool,
+    /// Whether this node finishes the archive alone, and has found that a later leader writes it.
+    is_superseded: AtomicBool,
     view: Mutex<Option<Arc<View>>>,
     error: Mutex<Option<String>>,
 }
@@ -81,6 +83,7 @@ impl Recorder {
             health,
             cache: Default::default(),
             is_stale: AtomicBool::new(false),
+            is_superseded: AtomicBool::new(false),
             view: Mutex::default(),
             error: Mutex::default(),
         }
@@ -98,6 +101,10 @@ impl Recorder {
     /// Returns why the last update has failed, if it has.
     pub(crate) fn error(&self) -> Option<String> {
         self.error.lock().clone()
+    }
+
+    pub(crate) fn is_superseded(&self) -> bool {
+        self.is_superseded.load(Ordering::Relaxed)
     }
 
     /// Makes the next update gather the evidence, because somebody may have written without the record.
@@ -120,9 +127,14 @@ impl Recorder {
         Ok(())
     }
 
-    async fn have_others_changed(&self) -> Result<bool, RoundError> {
+    /// Reads what the object store has now. Any node may do that.
+    pub(crate) async fn gather(&self) -> Result<Evidence, RoundError> {
         let bucket = self.settings.location.open(&self.http)?;
-        let evidence = Box::pin(Evidence::gather(&*bucket, &self.settings.for_recovery())).await?;
+        Ok(Box::pin(Evidence::gather(&*bucket, &self.settings.for_recovery())).await?)
+    }
+
+    async fn have_others_changed(&self) -> Result<bool, RoundError> {
+        let evidence = self.gather().await?;
         let descent = self.store.archive().descent().await.ok_or(RoundError::Early)?;
         let known = &self.cache.lock().await.record;
         let (seen, is_due) = evidence.take_up(&descent, known, &self.settings, self.is_restore_source);
@@ -240,6 +252,10 @@ impl Recorder {
         let process = self.store.members().identity().hello().run;
         let mut record = cache.record.clone();
         let leader = record.leader(&descent, &process);
+        if archive.is_alone() && record.has_later_leader(&leader) {
+            self.is_superseded.store(true, Ordering::Relaxed);
+            return Err(RoundError::Early);
+        }
         let is_due = change(&mut record, &leader).map_err(|Forked| RoundError::Forked)? || cache.is_due;
         if is_due && is_kept {
             // Not every object store enforces the condition.

@@ -405,7 +405,7 @@ impl Keeper {
 
     /// Returns the timeline in the `facts`, if the cluster still writes it, or is about to.
     fn verified<'a>(&self, facts: &'a Facts) -> Option<&'a OwnTimeline> {
-        let current = self.store.log().applied_end().timeline;
+        let (current, _) = self.store.archive().position();
         let is_beginning =
             |timeline: &OwnTimeline| timeline.base.is_some() && TimelineState::decode(&current).is_beginning();
         facts.timeline.as_ref().filter(|timeline| timeline.name == current || is_beginning(timeline))

@@ -90,7 +90,8 @@ async fn steps(world: &World, path: &Path, on_progress: OnProgress<'_>) -> Resul
     let settings = config::backup(world, path)?;
     let location = &settings.location;
     let http = Http::new(world)?;
-    crate::store_errors::prepare(world, &http, location)?;
+    location.check(&http)?;
+    settings.prepare(world).await?;
     let bucket = location.open(&http)?;
     on_progress(&format!("ok      {} is valid: {location}", config::shown(path)));
     let probe = probe_name(location);

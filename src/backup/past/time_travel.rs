@@ -382,8 +382,7 @@ impl CopySource {
                 .splice(..0, [index, changed].map(|index| RecoveryPoint::Entry { timeline: timeline.into(), index }));
         }
         let read = Ancestry::read(http, location, &self.store).await;
-        let (bucket, Ancestry { ancestors, all }) =
-            read.map_err(|error| failed(explain(&self.world, location, error.into())))?;
+        let (bucket, Ancestry { ancestors, all }) = read.map_err(|error| failed(explain(location, error.into())))?;
         let own = if self.is_named { all.iter().cloned().map(Ancestor::whole).collect() } else { ancestors };
         for candidate in &candidates {
             if let Some((ancestor, point)) = own.iter().find_map(|ancestor| Some((ancestor, ancestor.find(candidate)?)))

@@ -10,8 +10,9 @@ use futures::TryStreamExt;
 use crate::access::unpack::Error;
 use crate::archive::timelines::{self, Indexed, SegmentReader, Timeline};
 use crate::archive::writing::archiver::{Archiver, has_begun};
+use crate::leader::prefix::head_if_allowed;
 use rqlite_base::world::UnixTime;
-use rqlite_objects::{Bucket, ListedObject};
+use rqlite_objects::{Bucket, ListedObject, answered};
 use rqlite_store::archive::Archived;
 
 use super::ancestry::{Ancestor, Ancestry};
@@ -56,7 +57,7 @@ impl<'a> ArchiveCursor<'a> {
         if !has_begun(name) {
             return Ok(cursor);
         }
-        cursor.timeline = Timeline::open(&*cursor.bucket, &directory).await?;
+        cursor.timeline = answered(Timeline::open(&*cursor.bucket, &directory)).await?;
         if cursor.timeline.bases.is_empty()
             && let Some(found) =
                 cursor.ancestors().await?.iter().find(|found| found.range.timeline.name == name).cloned()
@@ -101,7 +102,13 @@ impl<'a> ArchiveCursor<'a> {
         let Archiver { http, location, store, .. } = self.archiver;
         let ancestry = match self.ancestry.take() {
             Some(ancestry) => ancestry,
-            None => Ancestry::read(http, location, store).await?.1,
+            None => {
+                if !has_begun(&self.timeline.name) {
+                    // No request has shown yet that the object store answers.
+                    answered(head_if_allowed(&*self.bucket, location.name())).await?;
+                }
+                Ancestry::read(http, location, store).await?.1
+            }
         };
         Ok(&self.ancestry.insert(ancestry).ancestors)
     }

@@ -117,7 +117,9 @@ impl Restore {
                     Err(_) if !self.store.is_leader() => continue,
                     Err(error) => return self.fail(&attempt, Error::Download(error)).await,
                 };
-                recovered.warnings.iter().for_each(|warning| tracing::warn!("recovery (auto-restore): {warning}"));
+                for warning in recovered.warnings.iter().chain(&recovered.loss) {
+                    tracing::warn!("recovery (auto-restore): {warning}");
+                }
                 self.bequeath(&attempt, &mut recovered);
                 self.recovered.send_replace(Some(recovered.clone()));
                 match attempt.install(&recovered.path, recovered.provenance, &recovered.origin).await {
@@ -150,7 +152,7 @@ impl Restore {
     }
 
     async fn has_nothing_to_restore(&self) -> bool {
-        self.settings.if_exists && matches!(recovery::is_empty(&self.world, &self.http, &self.settings).await, Ok(true))
+        self.settings.if_exists && matches!(recovery::is_empty(&self.http, &self.settings).await, Ok(true))
     }
 
     /// Waits until this node leads, its leader changes, or the database has data. Meanwhile asks the leader to transfer
@@ -237,8 +239,12 @@ impl Restore {
 
     async fn fail(&self, attempt: &Attempt, error: Error) -> Result<(), Error> {
         // If the object store is only away, the next start continues the download.
-        let is_interrupted =
-            matches!(error, Error::Download(RestoreError::Read(unpack::Error::Store(objects::Error::Failed(_)))));
+        let is_interrupted = matches!(
+            error,
+            Error::Download(RestoreError::Read(unpack::Error::Store(
+                objects::Error::Failed(_) | objects::Error::Unavailable(_)
+            )))
+        );
         if !is_interrupted || self.settings.continue_on_failure {
             attempt.give_up().await;
         }
@@ -338,10 +344,11 @@ impl Restore {
         attempt: &Attempt,
         received: &mut u64,
     ) -> Result<Option<Recovered>, RestoreError> {
-        if settings.if_exists && recovery::is_empty(&self.world, &self.http, settings).await? {
+        let is_empty = settings.if_exists && recovery::is_empty(&self.http, settings).await?;
+        self.refuse_beside_survivors().await?;
+        if is_empty {
             return Ok(None);
         }
-        self.refuse_beside_survivors().await?;
         let directory = attempt.directory().await?;
         let on_progress = &mut |message: &str| attempt.report(message);
         let recovered = recovery::recover(&self.world, &self.http, settings, &directory, received, on_progress).await;

@@ -8,12 +8,14 @@ use crate::access::identity::{self, Origin};
 use crate::archive::timelines;
 use crate::archive::view::tail::TimelineEnd;
 use crate::config::Restore;
+use crate::leader::prefix::last_change;
 use crate::lineage::evidence::Evidence;
 use crate::lineage::history::Writes;
 use crate::lineage::record::{Record, Source, Status};
 use crate::lineage::rule::{Verdict, decide};
-use rqlite_objects::Bucket;
-use rqlite_store::points::TimelineEntry;
+use rqlite_objects::{Bucket, Labels};
+use rqlite_store::ids::ClusterId;
+use rqlite_store::points::{EntryId, TimelineEntry};
 
 /// The newest state, and the two sources of the cluster that has it.
 #[derive(Default)]
@@ -29,6 +31,8 @@ pub(crate) struct Newest {
     pub origin: Origin,
     /// See [`super::Recovered::warnings`].
     pub warnings: Vec<String>,
+    /// The cluster whose state it is, and its last entry.
+    end: Option<(ClusterId, EntryId)>,
     /// What the choice was made from.
     pub record: Record,
 }
@@ -65,7 +69,10 @@ impl Newest {
                 let why = "the cluster that was promoted has uploaded nothing; choose an earlier state with \"at\"";
                 return Err(RestoreError::Ambiguous(why.into()));
             }
-            Verdict::Empty => return Ok(Self { backup: evidence.hidden_backup, warnings, ..Self::default() }),
+            Verdict::Empty => {
+                let Evidence { hidden_backup: backup, record, .. } = evidence;
+                return Ok(Self { backup, warnings, record, ..Self::default() });
+            }
         };
         let mut newest = Self::of(&evidence, source, warnings);
         if is_chosen {
@@ -118,7 +125,40 @@ impl Newest {
         let is_readable = tail.as_ref().is_some_and(|tail| tail.last.is_ok());
         let has_same = are_equal && is_readable && other.is_some_and(|other| other.cluster == source.cluster);
         let kind = if is_timeline && !has_same { RecoverySource::Archive } else { RecoverySource::Backup };
-        Self { backup, tail, source: kind, are_equal, writes, origin, warnings, record: evidence.record.clone() }
+        let end = source.found.as_ref().map(|found| (source.cluster.clone(), found.last));
+        Self { backup, tail, source: kind, are_equal, writes, origin, warnings, end, record: evidence.record.clone() }
+    }
+
+    /// Says which writes this state lacks by the record of an orderly stop. They still exist, so a person has to give
+    /// them up.
+    pub(crate) fn left_behind(&self) -> Option<String> {
+        self.record.left_behind(self.end.as_ref().map(|(cluster, _)| cluster), &self.writes)
+    }
+
+    /// Returns the refusal for [`Self::left_behind`], with the way to overrule it.
+    pub(crate) fn refusal(&self) -> Option<RestoreError> {
+        let way = match (&self.origin.end, self.source) {
+            _ if self.end.is_none() => "start with -auto-backup instead of -backup".into(),
+            (Some(end), RecoverySource::Archive) => format!("add -at {}/{}", end.timeline, end.index),
+            _ => "add -at backup".into(),
+        };
+        Some(RestoreError::Undecided(format!("{}. To do without them, {way}", self.left_behind()?)))
+    }
+
+    /// Says which changes this state lacks, as far as the record or the labels of the `heartbeat` tell.
+    pub(crate) fn known_loss(&self, heartbeat: &Labels) -> Option<String> {
+        let (cluster, end) = self.end.as_ref()?;
+        let announced = self.record.sources_of(cluster).filter(|source| source.status == Status::Open);
+        let announced = announced.map(Source::announced).filter(|writes| !self.writes.contains(writes));
+        let is_own = heartbeat.get(identity::CLUSTER).is_some_and(|holder| *holder == **cluster);
+        let beaten = last_change(heartbeat).filter(|_| is_own).map(|(change, _)| change.index);
+        let known = announced.filter_map(|writes| Some(writes.last?.entry.index)).chain(beaten).max()?;
+        (known > end.index).then(|| {
+            format!(
+                "the changes of cluster {cluster} after log entry {}, up to entry {known} at least, have not reached the store",
+                end.index
+            )
+        })
     }
 }
 

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
-use tokio::time::timeout;
 
 use super::heartbeat::Heartbeat;
 use super::sightings::Sightings;
@@ -16,12 +15,9 @@ use crate::leader::prefix::heartbeat_name;
 use crate::recovery::restore_error::{Cause, RestoreError};
 use crate::recovery::target::Target;
 use rqlite_base::world::World;
-use rqlite_objects::{self as objects, Bucket, Http};
+use rqlite_objects::{self as objects, Bucket, Http, answered, folder};
 use rqlite_store::Store;
 use rqlite_store::standby::Position;
-
-/// The object store counts as unreachable if a request for the heartbeat, with its retries, takes longer than this.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The object store that `-follow` names.
 #[derive(Clone)]
@@ -99,25 +95,31 @@ impl Standby {
     }
 
     /// Reads the file of settings again, which may have new credentials or keys.
-    pub(super) fn reload(&self) {
-        let old = self.settings();
-        if config::recovery_of(&self.world, &old.path).is_ok_and(|new| new != old.restore)
-            && let Ok(new) = Settings::read(&self.world, &old.path)
-        {
+    pub(super) async fn reload(&self) {
+        let (world, old) = (self.world.clone(), self.settings());
+        let read = folder::call(&self.world, move |_| {
+            let has_changed = config::recovery_of(&world, &old.path).is_ok_and(|new| new != old.restore);
+            Ok(has_changed.then(|| Settings::read(&world, &old.path).ok()).flatten())
+        });
+        if let Ok(Some(new)) = read.await {
             *self.settings.lock() = new;
         }
     }
 
     /// Says why the node would make no backups as production, if that is so.
-    pub(super) fn backup_warning(&self) -> Option<String> {
-        (!self.has_backups).then(|| match config::backup(&self.world, &self.settings().path) {
-            Ok(_) => "this node makes no backups until it is restarted".into(),
-            Err(why) => format!("this node makes no backups: {why}"),
+    pub(super) async fn backup_warning(&self) -> Option<String> {
+        if self.has_backups {
+            return None;
+        }
+        let (world, path) = (self.world.clone(), self.settings().path);
+        Some(match folder::call(&self.world, move |_| Ok(config::backup(&world, &path))).await {
+            Ok(Err(why)) => format!("this node makes no backups: {why}"),
+            _ => "this node makes no backups until it is restarted".into(),
         })
     }
 
     pub(super) fn explain(&self, error: RestoreError) -> String {
-        store_errors::explain(&self.world, &self.settings().restore.location, error).to_string()
+        store_errors::explain(&self.settings().restore.location, error).to_string()
     }
 
     /// Asks for the heartbeat. The error says why the object store can't be reached.
@@ -125,12 +127,7 @@ impl Standby {
         let settings = self.settings();
         let location = &settings.restore.location;
         let reading = async { settings.bucket()?.head(&heartbeat_name(location.name())).await };
-        let read = match timeout(ANSWER_TIMEOUT, reading).await {
-            Ok(_) if store_errors::is_missing(&self.world, location) => Err(store_errors::no_archive(location)),
-            Ok(read) => read.map_err(RestoreError::from),
-            Err(_) => Err(objects::Error::Failed(format!("no answer within {ANSWER_TIMEOUT:?}")).into()),
-        };
-        let read = read.map_err(|error| self.explain(error));
+        let read = answered(reading).await.map_err(|error| self.explain(error.into()));
         let mut known = self.known.lock();
         known.outage = read.as_ref().err().cloned();
         let labels = read?.map(|found| found.labels).unwrap_or_default();

@@ -87,7 +87,7 @@ impl Standby {
             self.known.lock().failure = Some(failure);
             sleep(backoff).await;
             backoff = BACKOFF_MAX.min(2 * backoff);
-            self.reload();
+            self.reload().await;
         }
     }
 }

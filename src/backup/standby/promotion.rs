@@ -67,7 +67,7 @@ impl Standby {
     /// A dry run only finds out whether production is gone. Beyond that step, the promotion goes on without its caller.
     pub async fn promote(self: &Arc<Self>, is_forced: bool, is_dry_run: bool) -> Result<Promoted, Refusal> {
         let position = self.known.lock().position.clone().ok_or(Refusal::NoDatabase)?;
-        let mut doubts = Doubts { is_forced, warnings: Vec::from_iter(self.backup_warning()) };
+        let mut doubts = Doubts { is_forced, warnings: Vec::from_iter(self.backup_warning().await) };
         let settings = Box::pin(self.check_production(&position.descent.cluster, &mut doubts)).await?;
         if is_dry_run {
             return Ok(self.describe(&position.timeline, position.index(), doubts));
@@ -85,9 +85,13 @@ impl Standby {
         }
         let mut settings = self.settings();
         match async { Newest::find(&*settings.bucket()?, &settings.restore).await }.await {
-            Ok(Newest { tail: Some(tail), .. }) => {
-                let age = self.world.clock.now().since(tail.last.map_or(tail.written, |last| last.time));
+            Ok(ref newest @ Newest { tail: Some(ref tail), .. }) => {
+                let age = self.world.clock.now().since(tail.last.as_ref().map_or(tail.written, |last| last.time));
                 let heartbeat = self.known.lock().heartbeat.clone().expect("it was just read");
+                match newest.left_behind() {
+                    Some(why) => doubts.raise(why)?,
+                    None => doubts.warnings.extend(newest.known_loss(&heartbeat.labels)),
+                }
                 let (wait, why) = heartbeat.silence_needed(&tail.cluster, age);
                 if !wait.is_zero() {
                     let seconds = wait.as_secs() + 1;

@@ -222,9 +222,9 @@ pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Reply {
 
         F::RedirectTargetUnknown | F::InvalidBackupFormat | F::Internal(_) => plain(500, failure.to_string()),
         F::Panicked | F::DiskTooSmall { .. } | F::LoadOutcomeUnknown(_) => plain(500, failure.to_string()),
-        F::Stopping | F::Spool(_) | F::Download(_) | F::Archive(_) | F::Stepdown(_) => plain(500, failure.to_string()),
+        F::Stopping | F::Spool(_) | F::Download(_) | F::Stepdown(_) => plain(500, failure.to_string()),
         F::LeaderNotFound | F::TooBusy | F::LoadInProgress | F::Standby(_) => plain(503, failure.to_string()),
-        F::NotSingleNode | F::BootTooShort | F::OtherLeader(_) => plain(503, failure.to_string()),
+        F::NotSingleNode | F::BootTooShort | F::OtherLeader(_) | F::Archive(_) => plain(503, failure.to_string()),
         // rqlite answers these failures with status 200. Some clients treat that as success, so they lose writes or see
         // no rows.
         F::NotOpen | F::NotReady if endpoint.needs_store() => plain(503, failure.to_string()),
@@ -369,7 +369,7 @@ mod tests {
         Internal | all | 500 why
         Stopping | all | 500 node is stopping
         Stepdown | all | 500 stepdown: why
-        Archive | all | 500 cannot read the log archive: why
+        Archive | all | 503 cannot read the log archive: why
         RetryLater | all | 503 why (Retry-After: 5)
         DiskTooSmall | all | 500 insufficient disk space: need 2 bytes, 1 free
         LoadOutcomeUnknown | all | 500 load outcome unknown: why

@@ -1,13 +1,17 @@
-//! Automatic backups whose settings can change while the node runs.
+//! Runs the automatic backups, whose settings can change meanwhile, and finishes them when the node stops.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
+use super::Error;
 use crate::backup::backups::AutoBackups;
 use crate::backup::config::{self, Backup};
-use crate::backup::{Cause, Inheritance, store_errors};
+use crate::backup::{Cause, Inheritance};
+use crate::config::Config;
+use crate::http::state::{Api, Open};
 use crate::metrics::Metrics;
 use crate::objects::Http;
 use crate::reload::Reloaded;
@@ -25,7 +29,9 @@ pub struct Settings {
 pub fn reload(world: &World, path: &Path, now: Settings) -> Reloaded<Settings> {
     let inside = world.clone();
     let file = path.to_path_buf();
-    let parse = move |contents: &[Vec<u8>]| parse(&inside, &file, &contents[0]).map_err(|error| error.to_string());
+    let first = now.backup.location.to_string();
+    let parse =
+        move |contents: &[Vec<u8>]| parse(&inside, &file, &contents[0], &first).map_err(|error| error.to_string());
     // A URL has no file that could change.
     let files = Vec::from_iter(config::is_file(world, path).then(|| path.into()));
     let settings = Reloaded::parsed(&*world.disk, files, now, parse);
@@ -33,11 +39,37 @@ pub fn reload(world: &World, path: &Path, now: Settings) -> Reloaded<Settings> {
     settings
 }
 
-fn parse(world: &World, path: &Path, content: &[u8]) -> Result<Settings, Cause> {
+/// Prepares the store unless it is the `first` one, with which the node has started. That one may just be away.
+fn parse(world: &World, path: &Path, content: &[u8], first: &str) -> Result<Settings, Cause> {
     let backup = config::backup_in(world, path, content)?;
     let http = Http::new(world)?;
-    store_errors::prepare(world, &http, &backup.location)?;
+    backup.location.check(&http)?;
+    if backup.location.to_string() != first {
+        backup.location.prepare(&*world.disk, backup.creates_directory)?;
+    }
     Ok(Settings { http, backup })
+}
+
+/// Waits until the node may stop as far as the log archive is concerned, but not beyond the `deadline`.
+pub async fn finish(api: &Api, deadline: Instant) -> Result<(), Error> {
+    let Open { store, cluster, backups, .. } = api.open.get().expect("the store is open");
+    if !store.archive().is_wanted() || store.is_standby() {
+        return Ok(());
+    }
+    // The backups of a node that has just started may not have begun yet.
+    let backups = backups.clone().wait_for(Option::is_some).await.ok().and_then(|backups| backups.clone());
+    let Some(archiver) = backups.as_ref().and_then(|backups| backups.archiver()) else { return Ok(()) };
+    Box::pin(archiver.finish(cluster, deadline)).await.map_err(|why| unarchived(&api.config, &why))
+}
+
+/// Adds to the message about writes that the log archive `lacks` where they are, and what to do.
+pub fn unarchived(config: &Config, lacks: &str) -> Error {
+    Error::Unarchived(format!(
+        "{lacks}. They are on the disk of node {}, in {}. Keep that directory, and start the cluster again when the store \
+         is available; it then uploads them",
+        config.node_id,
+        config.data_dir.display()
+    ))
 }
 
 /// Makes backups forever. `running` publishes the current [`AutoBackups`] for /status. `begins_with` is the location of

@@ -12,6 +12,7 @@ use crate::data_dir::{self, DataDir, Error};
 use crate::db::database::Paths;
 use crate::db::setup;
 use crate::http::state::Api;
+use crate::raft::usage::Usage;
 use crate::store::Node;
 use crate::store::takeover::{Replayed, Takeover};
 use crate::takeover::files::{self, Directory, Outcome, Owner};
@@ -47,6 +48,12 @@ pub(super) struct Own {
 pub(super) fn node_id(world: &World, config: &Config) -> String {
     let kept = DataDir::owner(&*world.disk, &config.data_dir).filter(|_| config.node_id == config.raft_adv);
     kept.unwrap_or_else(|| config.node_id.clone())
+}
+
+/// Whether the data directory has a database to which something may have been written.
+pub(super) fn has_data(world: &World, config: &Config) -> bool {
+    let (disk, path) = (&*world.disk, &config.data_dir);
+    DataDir::owner(disk, path).is_some_and(|id| Usage::of(disk, path, &id) == Usage::Written)
 }
 
 /// Locks the data directory. Waits while its disk is full, and a short time for another process to end.

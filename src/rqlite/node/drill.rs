@@ -154,7 +154,7 @@ impl Drill<'_> {
         };
         let restore = config::Restore { at, ..self.settings.clone() };
         let (recovered, outcome) = watch::channel(None);
-        let auto = Auto { http: Http::new(&world)?, backup: None, restore: Some(restore), recovered };
+        let auto = Auto { http: Http::new(&world)?, backup: None, restore: Some(restore), prepared: None, recovered };
         let (stop, stopped) = watch::channel(false);
         let began = Instant::now();
         let mut node =

@@ -2,17 +2,19 @@
 //!
 //! A start and `-check-takeover` share this code, so that nothing can pass the check and then stop the start.
 
-use std::path::Path;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{Error, backups, reported, standby};
+use super::{Error, backups, directory, reported, standby};
 use crate::auth::Auth;
 use crate::backup::Auto;
-use crate::backup::config::{is_file, shown};
+use crate::backup::config::{is_file, resolve, shown};
 use crate::backup::recovery::Target;
 use crate::cdc::Cdc;
 use crate::cluster::discovery::Discovery;
 use crate::config::Config;
+use crate::data_dir::DataDir;
 use crate::metrics::Metrics;
 use crate::otlp::Reporter;
 use crate::reload::{Rejection, Reloaded};
@@ -80,24 +82,57 @@ impl Inputs {
     }
 }
 
-/// Reads the settings for automatic backups and restores.
-pub(super) fn read_auto(world: &World, config: &Config) -> Result<Option<Auto>, Error> {
+/// Reads the settings for automatic backups and restores. In `config`, the paths of directories become URLs.
+///
+/// A new node needs its store, so it refuses one that is away. A node with data starts without it.
+pub(super) async fn read_auto(world: &World, config: &mut Config) -> Result<Option<Auto>, Error> {
+    let has_store = config.auto_backup.is_some() || config.auto_restore.is_some() || config.follow.is_some();
+    let has_data = has_store && directory::has_data(world, config);
+    let given = config.auto_backup.as_deref().map(shown).unwrap_or_default();
+    let refused = |why: &str| Error::Restore(format!("-backup {given}: {why}"));
+    resolve_stores(world, config, has_data).await?;
     if let Some(store) = config.auto_backup.as_ref().filter(|_| config.has_backup_flag) {
-        check_store(world, store, &config.data_dir)
-            .map_err(|why| Error::Restore(format!("-backup {}: {why}", shown(store))))?;
+        check_given(world, store).map_err(refused)?;
     }
-    let mut auto = Auto::read(world, config.auto_backup.as_deref(), config.auto_restore.as_deref())?;
-    if let Some(restore) = auto.as_mut().and_then(|auto| auto.restore.as_mut()) {
+    let auto = Auto::read(world, config.auto_backup.as_deref(), config.auto_restore.as_deref())?;
+    let Some(mut auto) = auto else { return Ok(None) };
+    if let Some(backup) = &auto.backup {
+        let is_inside = backup.location.directory().is_some_and(|store| store.starts_with(&config.data_dir));
+        if config.has_backup_flag && !backup.creates_directory && is_inside {
+            return Err(refused("backups in the data directory would be lost together with it"));
+        }
+        let is_known = DataDir::has_prepared(&*world.disk, &config.data_dir, &backup.location.to_string());
+        if !has_data {
+            auto.prepare(world).await?;
+        } else if backup.creates_directory && !is_known {
+            // The first upload reports a failure.
+            drop(auto.prepare(world).await);
+        }
+    }
+    if let Some(restore) = &mut auto.restore {
         restore.if_exists |= config.has_backup_flag;
         if let Some(at) = &config.restore_at {
             restore.at = Target::parse(at, world.clock.now()).map_err(|why| Error::Restore(format!("-at: {why}")))?;
         }
     }
-    Ok(auto)
+    Ok(Some(auto))
+}
+
+/// Calls [`resolve`] once for each path that the flags give for a store.
+async fn resolve_stores(world: &World, config: &mut Config, has_data: bool) -> Result<(), Error> {
+    let mut resolved: BTreeMap<PathBuf, PathBuf> = BTreeMap::new();
+    for path in [&mut config.auto_backup, &mut config.auto_restore, &mut config.follow].into_iter().flatten() {
+        if !resolved.contains_key(path) {
+            let found = resolve(world, path, has_data).await;
+            resolved.insert(path.clone(), found.map_err(|why| Error::Restore(format!("{}: {why}", shown(path))))?);
+        }
+        *path = resolved[path].clone();
+    }
+    Ok(())
 }
 
 /// Refuses two likely mistakes in the value of `-backup`.
-fn check_store(world: &World, store: &Path, data_dir: &Path) -> Result<(), &'static str> {
+fn check_given(world: &World, store: &Path) -> Result<(), &'static str> {
     match is_file(world, store) {
         true if store.to_string_lossy().contains('?') => {
             Err("parameters need a URL, as in file:///DIRECTORY?retention=1d")
@@ -105,15 +140,16 @@ fn check_store(world: &World, store: &Path, data_dir: &Path) -> Result<(), &'sta
         true if matches!(world.disk.exists(store), Ok(false)) => {
             Err("no such directory; mount its volume or create it, or give a URL such as s3://BUCKET/PATH")
         }
-        false if store.starts_with(data_dir) => Err("backups in the data directory would be lost together with it"),
         _ => Ok(()),
     }
 }
 
 /// Fails as a start would, if a file that the flags name can't be used. Returns the names of the extensions' files, and
 /// warnings.
-pub fn check_inputs(world: &World, config: &Config) -> Result<(Vec<String>, Vec<String>), Error> {
-    Inputs::read(world, config, read_auto(world, config)?.as_ref()).map(|inputs| (inputs.extensions, inputs.warnings))
+pub async fn check_inputs(world: &World, config: &Config) -> Result<(Vec<String>, Vec<String>), Error> {
+    let mut config = config.clone();
+    let auto = read_auto(world, &mut config).await?;
+    Inputs::read(world, &config, auto.as_ref()).map(|inputs| (inputs.extensions, inputs.warnings))
 }
 
 /// Fails as a start would, if a port can't be opened.

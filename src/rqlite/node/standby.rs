@@ -19,7 +19,7 @@ pub(super) fn read_settings(world: &World, config: &Config, path: &Path) -> Resu
 }
 
 /// Lets the backups after a promotion go to the store that the standby follows, unless `-auto-backup` names another.
-/// Unlike [`Auto::read`], this doesn't prepare the store, which may be read-only.
+/// The store isn't [prepared](Auto::prepare), because it may be read-only.
 pub(super) fn default_backups(world: &World, config: &mut Config) -> Result<Option<Auto>, Error> {
     let Some(path) = &config.follow else { return Ok(None) };
     read_settings(world, config, path)?;
@@ -27,5 +27,5 @@ pub(super) fn default_backups(world: &World, config: &mut Config) -> Result<Opti
     let Ok(backup) = config::backup(world, path).inspect_err(warn) else { return Ok(None) };
     config.auto_backup = Some(path.clone());
     let http = Http::new(world).map_err(backup::Error::Client)?;
-    Ok(Some(Auto { http, backup: Some(backup), restore: None, recovered: Default::default() }))
+    Ok(Some(Auto { http, backup: Some(backup), restore: None, prepared: None, recovered: Default::default() }))
 }

@@ -36,6 +36,15 @@ pub(super) async fn latest(session: &mut Session, filters: &str) -> Result<Vec<V
         let response: Value = serde_json::from_slice(&body)?;
         let found = response["writes"].as_array().ok_or_else(|| Error::Unexpected("no list of writes".into()))?;
         writes.extend_from_slice(found);
+        if let Some(why) = response["warning"].as_str() {
+            if writes.is_empty() {
+                return Err(Error::Usage(format!(
+                    "no recent write matches, and the older ones can't be searched: {why}"
+                )));
+            }
+            notice!("Older writes are left out: {why}");
+            break;
+        }
         next = response["next"].as_str().map(|next| format!("&next={}", query_string::escape(next)));
     }
     Ok(writes)

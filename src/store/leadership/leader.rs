@@ -25,14 +25,15 @@ pub async fn watch(store: Store) {
     tokio::join!(report(&store.parts), lead(&store.parts));
 }
 
-/// Tells the simulation in which terms this node leads, and which members it has committed. Unlike [`lead`], this never
-/// waits, so it misses no term.
+/// Notes in which terms this node leads, and tells the simulation which members it has committed. Unlike [`lead`], this
+/// never waits, so it misses no term.
 async fn report(parts: &Parts) {
     let mut changes = parts.raft.watch_role();
     let mut reported = None;
     loop {
         let led = changes.led_term();
         if let Some(term) = led.filter(|_| led != reported) {
+            parts.leadership.led_term.store(term, Ordering::Relaxed);
             parts.world.chaos.leads(term);
         }
         reported = led;

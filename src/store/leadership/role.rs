@@ -103,6 +103,8 @@ pub struct Leadership {
     pub(crate) gate: Gate,
     /// When this node was last seen to lead, or else when it started.
     pub(crate) last_led: Mutex<Instant>,
+    /// The last term in which this process was elected; 0 if there is none.
+    pub(crate) led_term: AtomicU64,
     /// See [`Members::set_removed`](crate::membership::members::Members::set_removed).
     pub(crate) is_removed: AtomicBool,
     /// Number of calls of [`Leadership::abandon_pending_work`].
@@ -333,7 +335,7 @@ impl Leadership {
         }
     }
 
-    fn votes_alone(&self, state: &RaftState<'_>) -> bool {
+    pub(crate) fn votes_alone(&self, state: &RaftState<'_>) -> bool {
         self.raft.name.votes_alone_in(state.membership())
     }
 

@@ -122,6 +122,7 @@ impl Parts {
             lease: ReadLease::default(),
             gate: Default::default(),
             last_led: Instant::now().into(),
+            led_term: Default::default(),
             is_removed: Default::default(),
             abandonments: Default::default()
         });
@@ -142,7 +143,8 @@ impl Parts {
         let proposer = part!(Proposer {
             world, options, metrics, raft, observed, free_space, leadership, members;
             write_lock: WriteLock::new(world, options.write_lock),
-            backlog: Default::default()
+            backlog: Default::default(),
+            is_sealed: Default::default()
         });
         let consistency = part!(Consistency {
             world, metrics, raft, observed, free_space, leadership, proposer;
@@ -190,7 +192,9 @@ impl Parts {
         });
         let archive = part!(Archive {
             options, raft, observed, leadership, format_version, proposer, consistency, backups;
-            archive_wanted: Default::default()
+            archive_wanted: Default::default(),
+            stage: Default::default(),
+            inherited_end: raft.log.last().map_or(0, |last| last.index)
         });
         let log = part!(AppliedLog { raft, past, observed, outcomes, members });
         let uploads = part!(Uploads { world, machine, observed, fatal, free_space, temporaries, proposer });

@@ -5,6 +5,8 @@
 //! The index of the last archived entry is replicated, so that every voter keeps the part of the log that isn't
 //! archived yet.
 
+mod stop;
+
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -13,7 +15,7 @@ use std::time::Duration;
 use futures::{Stream, StreamExt, stream};
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
 use super::ids::ClusterId;
@@ -47,8 +49,10 @@ pub use rqlite_raft::archive::{Archived, Damaged, Decoder};
 pub use rqlite_raft::attestation::IndexedDigest;
 pub use rqlite_raft::network::elsewhere::may_be_fetched_later;
 pub use rqlite_raft::runs::{Run, UNNAMED, is_maintenance};
+pub use stop::Debt;
+use stop::Stage;
 
-/// How often a boot or a shutdown checks whether the archive has caught up.
+/// How often a boot or a stop checks whether the archive has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often a time-travel query checks whether the archive has an entry.
@@ -266,6 +270,9 @@ pub struct Archive {
     pub(crate) backups: Arc<Backups>,
     /// Notified while a caller waits for the archive to catch up, so that the archiver uploads at once.
     pub(crate) archive_wanted: Notify,
+    pub(crate) stage: watch::Sender<Stage>,
+    /// Index of the last entry that the log had when this process began.
+    pub(crate) inherited_end: u64,
 }
 
 impl Archive {
@@ -275,15 +282,16 @@ impl Archive {
         self.proposer.applies_all_entries() || self.proposer.has_only_abandoned()
     }
 
-    /// Returns what there is to archive. Fails if this node doesn't lead.
+    /// Returns what there is to archive. Fails unless this node [may upload](Self::may_upload).
     pub async fn archive_progress(&self, timeout: Duration) -> Result<ArchiveProgress, Error> {
         let term = self.leadership.term();
-        self.consistency.log_index(timeout).await?;
+        self.unless_alone(self.consistency.log_index(timeout)).await?;
         let applied = self.raft.machine.call(|machine| machine.applied().clone()).await;
+        let (timeline, archived) = self.position_or(applied.timeline, applied.archived);
         Ok(ArchiveProgress {
             term,
-            timeline: applied.timeline,
-            archived: applied.archived,
+            timeline,
+            archived,
             changed: applied.last_change.map_or(0, |id| id.index),
             fingerprint_since: applied.fingerprint_since,
             skipped: applied.skipped,
@@ -293,7 +301,9 @@ impl Archive {
 
     /// Returns the descent of this node's database, or `None` if nothing was ever written to it.
     pub async fn descent(&self) -> Option<Descent> {
-        self.raft.machine.call(|machine| Descent::of(machine.applied())).await
+        let descent = self.raft.machine.call(|machine| Descent::of(machine.applied())).await;
+        // Only the leader of a term may describe it in the object store.
+        descent.filter(|descent| !self.is_alone() || descent.applied.term == self.led_term())
     }
 
     /// Returns this node's digest after the entry at `index`, or after a later one, for standbys to compare theirs with.
@@ -308,7 +318,7 @@ impl Archive {
 
     /// Replicates that `location` has backups of this cluster, if the format version allows that.
     pub async fn set_backup_location(&self, location: String) -> Result<(), Error> {
-        if self.has_runs().await? {
+        if !self.is_alone() && self.has_runs().await? {
             let settings = Settings { backup_location: Some(location), ..Settings::default() };
             self.proposer.propose(Kind::Settings(settings)).await?;
         }
@@ -390,9 +400,14 @@ impl Archive {
         if self.awaits_first_base() {
             return Some("the first base backup of this timeline, and the writes since".into());
         }
+        let (timeline, archived) = self.position();
+        (has_begun(&timeline) && archived < wanted).then(|| format!("the log entries {} to {wanted}", archived + 1))
+    }
+
+    /// Returns the timeline that this database continues, and the index of its last archived entry.
+    pub fn position(&self) -> (String, u64) {
         let observed = self.observed.lock();
-        let is_behind = has_begun(&observed.timeline) && observed.archived < wanted;
-        is_behind.then(|| format!("the log entries {} to {wanted}", observed.archived + 1))
+        self.position_or(observed.timeline.clone(), observed.archived)
     }
 
     /// Returns the index of the last entry that has changed the database, or 0.
@@ -407,8 +422,7 @@ impl Archive {
 
     /// Whether the database has data and is to be archived, but its timeline has no base backup yet.
     pub fn awaits_first_base(&self) -> bool {
-        let observed = self.observed.lock();
-        self.is_wanted() && observed.last_change.is_some() && !has_begun(&observed.timeline)
+        self.is_wanted() && self.last_change() > 0 && !has_begun(&self.position().0)
     }
 
     /// Returns a value that changes when the database is written to, or the archive advances.
@@ -450,9 +464,8 @@ impl Archive {
         self.archive_wanted.notified().await;
     }
 
-    /// Replicates the index of the last archived entry, and returns the index of the entry that records it. `timeline`
-    /// is `Some` if the database continues a different timeline from here on. An empty name means that the archive has
-    /// ended.
+    /// Replicates the index of the last archived entry. `timeline` is `Some` if the database continues a different
+    /// timeline from here on. An empty name means that the archive has ended.
     ///
     /// `saved` is a time before which no later write was made. It is `None` if the archive doesn't have the entries,
     /// but merely doesn't need them.
@@ -461,9 +474,18 @@ impl Archive {
         timeline: Option<String>,
         archived: u64,
         saved: Option<UnixTime>,
-    ) -> Result<u64, Error> {
+    ) -> Result<(), Error> {
         let saved = saved.map(|time| Saved { index: archived, time_ms: time.as_millis() });
-        let settings = Settings { timeline, archived: Some(archived), saved, ..Settings::default() };
+        let settings = Settings { timeline: timeline.clone(), archived: Some(archived), saved, ..Settings::default() };
+        self.unless_alone(async { self.proposer.propose(Kind::Settings(settings)).await.map(drop) }).await?;
+        self.note_position(timeline, archived);
+        Ok(())
+    }
+
+    /// Commits an entry that [ends a segment](rqlite_db::command::ends_segment), and returns its index. `archived` is
+    /// the index of the last archived entry.
+    pub async fn end_segment(&self, archived: u64) -> Result<u64, Error> {
+        let settings = Settings { archived: Some(archived), ..Settings::default() };
         Ok(self.proposer.propose(Kind::Settings(settings)).await?.index)
     }
 
@@ -503,7 +525,7 @@ impl Archive {
     pub async fn base_backup(&self, timeout: Duration) -> Result<(BaseBackup, BaseContent), Error> {
         let (content, applied) = if self.format_version.is_at_least(PAGES_FORMAT_VERSION).await? {
             let deadline = Instant::now() + timeout;
-            self.consistency.read_index(timeout).await?;
+            self.unless_alone(self.consistency.read_index(timeout)).await?;
             let past = self.backups.past.clone();
             let with = move |machine: &Machine| (machine.applied().clone(), past.take_changes());
             let (Pinned { pin, .. }, (applied, changes), running) = self.backups.pin_with(deadline, with).await?;
@@ -521,7 +543,8 @@ impl Archive {
             let (backup, applied) = self.backups.backup_with_state(options).await?;
             (BaseContent::Whole(Box::new(backup)), applied)
         };
-        Ok((BaseBackup::new(applied, release()).ok_or(Error::NotReady)?, content))
+        let base = BaseBackup::new(applied, release()).ok_or(Error::NotReady)?;
+        Ok((BaseBackup { timeline: self.position_or(base.timeline.clone(), 0).0, ..base }, content))
     }
 
     /// Starts a base backup of the state right after the load at `index`. Fails if no voter's log has that load any more.

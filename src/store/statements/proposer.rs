@@ -3,6 +3,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -46,6 +47,8 @@ pub(crate) struct Proposer {
     /// Must be taken before a change of the database is proposed.
     pub(crate) write_lock: WriteLock,
     pub(crate) backlog: Backlog,
+    /// Set when this node stops, and must acknowledge no further write.
+    pub(crate) is_sealed: AtomicBool,
 }
 
 /// Who has sent a write.
@@ -108,6 +111,10 @@ impl Proposer {
             return Err(Error::LeaderNotFound);
         }
         self.leadership.wait_until_writable().await;
+        let is_sealed = || !is_preparation && self.is_sealed.load(Ordering::SeqCst);
+        if is_sealed() {
+            return Err(Error::LeaderNotFound);
+        }
         let _on_its_way = match writes {
             Some(writes) => Some(writes.begin().await),
             None => None,
@@ -126,6 +133,7 @@ impl Proposer {
         let deadline = Instant::now() + self.leadership.failover_time();
         let can_succeed = || self.leadership.has_leader() || commit.is_known() && Instant::now() < deadline;
         match self.leadership.wait_while(can_succeed, grace_period, pin!(proposing)).await {
+            Ok(Ok(_)) if is_sealed() => Err(Error::LeadershipLost),
             Ok(proposed) => Ok(proposed?),
             Err(_) => {
                 // The entry is in the log and may still be committed, so the error must not be "leader not found".

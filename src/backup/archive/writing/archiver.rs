@@ -70,6 +70,8 @@ pub struct LogArchive {
     pub(crate) checks: Requests,
     /// A base backup is due at once, unless the newest one contains the change with this index.
     wanted_change: AtomicU64,
+    /// Index of the last entry that this process has committed to end a segment.
+    pub(super) segment_end: AtomicU64,
     archive_status: Mutex<ArchiveStatus>,
     pub(crate) collector: Mutex<Collector>,
     /// What [`Archiver::directory`] was at the last scan of this process.
@@ -196,6 +198,7 @@ impl LogArchive {
             inheritance,
             checks: Requests::default(),
             wanted_change: AtomicU64::new(0),
+            segment_end: AtomicU64::new(0),
             archive_status: Mutex::default(),
             collector: Mutex::default(),
             scanned: Mutex::default(),
@@ -379,7 +382,8 @@ impl Archiver {
             self.store.archive().set_archived(None, at.next - 1, Some(now)).await?;
         }
         self.upload_log_and_loads(&*bucket, progress, &mut at, progress.changed, Some(now), memory).await?;
-        if at.next <= progress.changed {
+        // A later base backup would heal a gap too, but needs a quorum.
+        if at.next <= progress.changed || self.store.archive().is_alone() && self.open_gap().is_some() {
             let progress = &ArchiveProgress { timeline: at.timeline.clone(), ..progress.clone() };
             at = self
                 .begin(&*bucket, progress, TimelineEntry { timeline: at.timeline, index: at.next - 1 }, memory)
@@ -419,7 +423,7 @@ impl Archiver {
             // The writes during that upload shouldn't wait for another interval.
             self.store.archive().wake();
             if let Err(why) = added {
-                self.check_term(progress)?;
+                self.check_term(progress).await?;
                 let TimelineCursor { timeline, next, .. } = at;
                 tracing::warn!(
                     "the log archive can't continue timeline {timeline} with the load at log entry {next}, and begins \
@@ -432,7 +436,11 @@ impl Archiver {
 
     /// Fails with [`RoundError::Early`] if a term has begun since `progress` was read. A round checks this before it gives
     /// a timeline up, because another leader may have archived what this round believes to be lost.
-    pub(super) fn check_term(&self, progress: &ArchiveProgress) -> Result<(), RoundError> {
+    pub(super) async fn check_term(&self, progress: &ArchiveProgress) -> Result<(), RoundError> {
+        if self.store.archive().is_alone() {
+            // Without Raft, only the record tells of a later leader.
+            self.recorder.refresh().await?;
+        }
         if self.store.leadership().term() == progress.term { Ok(()) } else { Err(RoundError::Early) }
     }
 
@@ -443,6 +451,9 @@ impl Archiver {
         }
         if self.archive_status().gaps.open_gap.is_some() {
             return true;
+        }
+        if self.store.archive().is_stopping() {
+            return false;
         }
         let wanted = self.job.wanted_change.load(Ordering::Relaxed);
         if wanted > 0 && self.base_with(wanted).is_none() {
@@ -517,6 +528,7 @@ impl Job for Archiver {
     type Memory = ArchiveMemory;
 
     const FAILURE_PREFIX: &'static str = "cannot add to the log archive beside";
+    const FINISHES_ALONE: bool = true;
 
     async fn round(&self, memory: &mut ArchiveMemory) -> Result<(), RoundError> {
         if !self.store.archive().follows_log() {

@@ -11,7 +11,7 @@ use std::time::Duration;
 use std::{io, mem};
 
 use sha2::{Digest, Sha256};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::archiver::{ArchiveMemory, Archiver, FIRST_BACKOFF_FACTOR, TimelineCursor, backoff_until, place_of};
 use crate::access::pending_object::sweep;
@@ -71,7 +71,9 @@ impl Archiver {
     ) -> Result<TimelineCursor, RoundError> {
         self.keeper.forget_timeline();
         let placeholder = TimelineState::Beginning { after: previous.clone() }.encode();
-        let FirstBase { timeline: name, object, base } = match self.first_base(bucket, progress).await {
+        let found = self.first_base(bucket, progress).await;
+        let is_found = found.is_some();
+        let FirstBase { timeline: name, object, base } = match found {
             Some(found) => found,
             None => self.upload_first(bucket, progress, previous, memory).await?,
         };
@@ -87,6 +89,11 @@ impl Archiver {
         let directory = timelines::directory(&self.location, &progress.cluster_id, &name);
         tracing::info!("point-in-time recovery is possible from now on, from {directory}");
         self.world.chaos.note(Event::TimelineBegun);
+        if is_found && !Timeline::new(&directory).newest_segments(bucket).await?.is_empty() {
+            // The next round looks for the end of these segments.
+            self.store.archive().wake();
+            return Err(RoundError::Early);
+        }
         let at = self.position_after(name, object, &base);
         Ok(TimelineCursor { base: DatedEntry { index: base.index, time: at.compared }, ..at })
     }
@@ -107,15 +114,14 @@ impl Archiver {
     ) -> Result<(), RoundError> {
         // Only with a lease is this node sure to have applied the entries of all earlier leaders.
         let current = if self.store.leadership().has_read_lease() {
-            self.store.log().applied_end().timeline
+            self.store.archive().position().0
         } else {
             self.store.archive().archive_progress(QUORUM_TIMEOUT).await?.timeline
         };
         if current != expected {
             return Err(RoundError::Early);
         }
-        self.store.archive().set_archived(Some(new), archived, saved).await?;
-        Ok(())
+        Ok(self.store.archive().set_archived(Some(new), archived, saved).await?)
     }
 
     /// Records that the `timeline` begins with `base`, whose name is `object`.
@@ -224,8 +230,9 @@ impl Archiver {
                 && let base = timelines::describe(bucket, &object.name).await.ok()?
                 && base.fits(progress)
                 && self.may_continue(&timeline.name).await.ok()?
-                // If the timeline has segments, a copy of this cluster has continued it, so it can't be used.
-                && timeline.newest_segments(bucket).await.ok()?.is_empty()
+                // A leader that has stopped without a quorum may have added segments. So may a copy of this cluster.
+                && let at = self.position_after(timeline.name.clone(), object.name.clone(), &base)
+                && self.has_only_own_segments(bucket, &timeline, at).await.ok()?
             {
                 return Some(FirstBase { object: object.name.clone(), timeline: timeline.name, base });
             }
@@ -246,7 +253,7 @@ impl Archiver {
         }
         // The base backup must belong to the timeline, so the segments have to reach it first. If a cluster from a copy
         // of this disk has continued the timeline, this upload fails, because the segment's name is taken.
-        let behind = self.store.archive().set_archived(None, at.next - 1, None).await?;
+        let behind = self.end_segment(at).await?;
         // A switch of SQLite ends the timeline, also if it lies between the base backup and the entry `behind`.
         if self.store.archive().fingerprint_since() > at.base.index {
             return Ok(false);
@@ -468,7 +475,13 @@ impl Archiver {
             if let Purpose::Later(_) = purpose {
                 due = due.min(last.logged + self.job.settings.every);
             }
-            let done = timeout_at(due, &mut step).await;
+            // The segments have all writes without such a base backup, so a stop doesn't wait for it.
+            let is_optional = matches!(purpose, Purpose::Later(_)) && !base.is_of_load && self.open_gap().is_none();
+            let done = tokio::select! {
+                biased;
+                () = self.store.archive().wait_for_stop(), if is_optional => return Err(RoundError::Early),
+                done = timeout_at(due, &mut step) => done,
+            };
             self.attend(bucket, base, purpose, last).await?;
             if let Ok(done) = done {
                 return Ok(done);
@@ -521,7 +534,7 @@ impl Archiver {
         at: &mut TimelineCursor,
         base: &BaseBackup,
     ) -> Result<(), RoundError> {
-        if !self.store.is_leader() {
+        if !self.store.archive().may_upload() {
             return Err(Error::LeaderNotFound.into());
         }
         let now = self.world.clock.now();
@@ -557,20 +570,22 @@ impl Archiver {
 
     /// Whether the cluster has switched to another timeline since `base` was made.
     fn has_left(&self, base: &BaseBackup) -> bool {
-        self.store.log().applied_end().timeline != base.timeline
+        self.store.archive().position().0 != base.timeline
     }
 
-    /// Waits until this node leads, or follows a leader. A node that is cut off can't know which timeline its cluster
-    /// has.
+    /// Waits until this node may upload, or follows a leader. A node that is cut off can't know which timeline its
+    /// cluster has.
     async fn wait_for_leader(&self) -> Result<(), RoundError> {
-        let deadline = Instant::now() + QUORUM_TIMEOUT;
-        while self.store.leader().is_none() {
-            if Instant::now() >= deadline {
-                return Err(Error::LeaderNotFound.into());
+        let known = async {
+            while self.store.leader().is_none() {
+                self.store.wait_for_role_change().await;
             }
-            _ = timeout_at(deadline, self.store.wait_for_role_change()).await;
+        };
+        tokio::select! {
+            biased;
+            () = self.store.archive().wait_until_alone() => Ok(()),
+            known = timeout(QUORUM_TIMEOUT, known) => known.map_err(|_| Error::LeaderNotFound.into()),
         }
-        Ok(())
     }
 }
 

@@ -89,7 +89,7 @@ impl Archiver {
                     Ending::Early | Ending::Foreign => "this node's log doesn't continue it".into(),
                 },
             };
-            self.check_term(progress)?;
+            self.check_term(progress).await?;
             self.health().has_lost_objects = true;
             tracing::warn!(
                 "the log archive can't continue timeline {timeline}, which ends at log entry {archived} or later, and begins another one: \
@@ -182,6 +182,17 @@ impl Archiver {
         let Some(segment) = view::segment(bucket, &at.directory, at.next).await? else { return Ok(()) };
         at.number = at.number.wrapping_add(1);
         if self.advance(bucket, &[segment], at).await? { Ok(()) } else { Err(Error::Changed.into()) }
+    }
+
+    /// Whether all segments of `timeline`, which has only its first base backup, come from this node's log.
+    pub(super) async fn has_only_own_segments(
+        &self,
+        bucket: &dyn Bucket,
+        timeline: &Timeline,
+        mut at: TimelineCursor,
+    ) -> Result<bool, RoundError> {
+        let segments = timeline.newest_segments(bucket).await?;
+        Ok(segments.is_empty() || self.advance(bucket, &segments, &mut at).await?)
     }
 
     /// Moves `at` from the newest base backup past the last of `segments`. Returns whether this node's log has their

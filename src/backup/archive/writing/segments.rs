@@ -1,7 +1,12 @@
 //! Uploads the log segments.
+//!
+//! A request can arrive long after it was sent. If the object store ignores conditions, the segment of an earlier leader
+//! then replaces that of its successor. The leaders therefore agree where each segment ends before they send it, so that
+//! both have the same entries.
 
 use std::io::{self, Write};
 use std::mem;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use flate2::write::GzEncoder;
@@ -14,13 +19,16 @@ use crate::archive::timelines;
 use crate::leader::publisher_status::QUORUM_TIMEOUT;
 use crate::leader::round_error::RoundError;
 use rqlite_base::world::{Lane, UnixTime};
-use rqlite_db::command::is_archived_as_base;
+use rqlite_db::command::{ends_segment, is_archived_as_base};
 use rqlite_objects::{self as objects, Bucket, Labels};
 use rqlite_store::archive::Archived;
 use rqlite_store::points::EntryId;
 
 /// Bytes that are sent at once.
 const CHUNK_BYTES: usize = 256 << 10;
+
+/// What an entry counts towards [`SEGMENT_BYTES`] beside its command. The real size of its head differs between nodes.
+const HEAD_BYTES: usize = 16;
 
 /// The cluster records the archive's progress after this many segments, and at the end. The nodes keep the uploaded
 /// entries in their logs until then.
@@ -47,8 +55,10 @@ impl Archiver {
                 // The break in the numbers makes the search for gaps read this segment.
                 at.number = first_number(at.next);
             }
-            self.recorder.announce(&place, upto).await?;
-            let (last, latest) = self.upload_segment(bucket, at, upto).await?;
+            let end = self.agree_on_end(at, upto).await?;
+            self.recorder.announce(&place, upto.max(end)).await?;
+            let end = self.end_of_stop(at).await?.map_or(end, |stop| stop.min(end));
+            let (last, latest) = self.upload_segment(bucket, at, end).await?;
             at.segment = Some(at.next);
             at.number = at.number.wrapping_add(1);
             at.next = last.index + 1;
@@ -62,6 +72,50 @@ impl Archiver {
             }
         }
         Ok(())
+    }
+
+    /// Returns the entry with which the next segment ends at the latest. It may lie before or after `upto`.
+    async fn agree_on_end(&self, at: &TimelineCursor, upto: u64) -> Result<u64, RoundError> {
+        let archive = self.store.archive();
+        if self.is_known_to_be_conditional() {
+            return Ok(upto);
+        }
+        if archive.is_alone() {
+            return self.record_stop().await.map(|()| upto);
+        }
+        let mut end = self.job.segment_end.load(Ordering::Relaxed);
+        if end < at.next {
+            end = self.end_segment(at).await?;
+        }
+        // A switch of SQLite ends the timeline.
+        let switch = archive.fingerprint_since();
+        Ok(if switch >= at.next { end.min(switch) } else { end })
+    }
+
+    /// Says in the record that this leader stops, and which writes it has.
+    pub(crate) async fn record_stop(&self) -> Result<(), RoundError> {
+        let end = self.store.archive().last_change_id();
+        self.recorder.update(&|record, leader| Ok(record.note_stop(leader, self.store.id(), end))).await.map(drop)
+    }
+
+    fn is_known_to_be_conditional(&self) -> bool {
+        let is_tested = self.health().capabilities.is_some();
+        is_tested && self.capabilities().is_conditional && self.health().enforces_conditions != Some(false)
+    }
+
+    /// Commits an entry that no segment goes beyond, and returns its index.
+    pub(super) async fn end_segment(&self, at: &TimelineCursor) -> Result<u64, RoundError> {
+        let end = self.store.archive().end_segment(at.next - 1).await?;
+        self.job.segment_end.store(end, Ordering::Relaxed);
+        Ok(end)
+    }
+
+    /// Returns where the last segment of a stopping leader ends, if that lies ahead. Without a quorum, that leader could
+    /// say so only in the record.
+    async fn end_of_stop(&self, at: &TimelineCursor) -> io::Result<Option<u64>> {
+        let stop = self.recorder.view().and_then(|view| Some(view.record.stops.get(&view.leader.cluster)?.end));
+        let Some(end) = stop.filter(|end| end.index >= at.next) else { return Ok(None) };
+        Ok(self.store.archive().has_entry(end.term, end.index).await?.then_some(end.index))
     }
 
     async fn is_load_of_base(&self, index: u64) -> io::Result<bool> {
@@ -98,13 +152,13 @@ impl Archiver {
                 let command = entry.command.as_deref().unwrap_or_default();
                 for piece in [&head[..]].into_iter().chain(command.chunks(CHUNK_BYTES)) {
                     buffer.extend_from_slice(piece);
-                    bytes += piece.len();
                     if buffer.len() >= CHUNK_BYTES {
                         let buffer = mem::take(&mut buffer);
                         upload.push(lane.call(move |gzip| compress(gzip, &buffer)).await?).await?;
                     }
                 }
-                is_complete = entry.command.is_some() && bytes >= SEGMENT_BYTES;
+                bytes += HEAD_BYTES + command.len();
+                is_complete = entry.command.as_ref().is_some_and(|it| bytes >= SEGMENT_BYTES || ends_segment(it));
                 latest = latest.max(entry.time().unwrap_or_default());
                 last = Some(entry);
             }
@@ -139,10 +193,10 @@ impl Archiver {
     /// Fails if another node leads by now.
     ///
     /// Asking a quorum takes up to two round trips, by which the segment would be late. A valid read lease gives the
-    /// same answer at once, unless the machine was suspended and its clock has stood still. The lease is therefore
-    /// enough only if the object store would also refuse to replace a segment that a newer leader has written.
+    /// same answer at once, unless the machine was suspended and its clock has stood still. Even then, this segment
+    /// can't take the place of a different one.
     async fn confirm_leadership(&self) -> Result<(), RoundError> {
-        if self.capabilities().is_conditional && self.store.leadership().has_read_lease() {
+        if self.store.leadership().has_read_lease() {
             return Ok(());
         }
         Ok(self.store.archive().archive_progress(QUORUM_TIMEOUT).await.map(drop)?)

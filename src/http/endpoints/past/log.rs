@@ -79,7 +79,8 @@ pub(super) async fn requests(call: &Call, timeline: &str, index: u64) -> Result<
     let is_passed = page.end <= index;
     let page = page.finish();
     if !is_passed && page.get("next").is_some() {
-        return Err(Failure::RetryLater(cause("the log archive is slow to answer; ask again")));
+        let why = page["warning"].as_str().unwrap_or("the log archive is slow to answer; ask again");
+        return Err(Failure::RetryLater(cause(why.to_string())));
     }
     let write = Some(&page["writes"][0]).filter(|write| write["index"] == index);
     Ok(write.and_then(|write| write["requests"].as_u64()).map_or(1, |count| count as usize))
@@ -94,11 +95,13 @@ async fn find(call: &Call, filter: Filter, sees_values: bool) -> Result<Page, Fa
     if store.time_travel().has_recent_past() {
         page.recent_from = store.time_travel().recent_past_begins().map(|begins| begins.index);
     }
+    let mut has_read_log = false;
     if page.timeline == timeline {
         page.end = page.end.min(next);
         while page.should_continue(deadline) {
             let entries = store.log().recent_entries_before(page.end).await?;
             let Some(first) = entries.first().map(|entry| entry.index) else { break };
+            has_read_log = true;
             for entry in entries.iter().rev() {
                 let outcome = store.log().outcome(entry.index);
                 if page.matches(entry, outcome) {
@@ -112,9 +115,8 @@ async fn find(call: &Call, filter: Filter, sees_values: bool) -> Result<Page, Fa
     if let Some(archiver) = backups.as_ref().and_then(|backups| backups.archiver()) {
         match find_in_archive(archiver, &cluster_id, &mut page, deadline).await {
             Ok(()) => {}
-            // Return the writes that were found so far. The request for the next page continues here, and gets the
-            // error.
-            Err(_) if !page.is_empty() => page.pause(),
+            // Return what was found so far. The request for the next page continues here, and may get the error.
+            Err(failure) if has_read_log || !page.is_empty() => page.interrupt(failure.to_string()),
             Err(failure) => return Err(failure),
         }
     }

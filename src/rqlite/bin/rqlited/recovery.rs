@@ -128,7 +128,7 @@ pub fn show(path: &Path, proves: bool, extensions: &[PathBuf]) -> ExitCode {
             prepare_sqlite(world, extensions, directory.path())?;
             proved = work_in(&directory, prove(world, location, directory.path(), &mut print)).await;
         }
-        show_restorable(world, &settings).await.map_err(|error| store_errors::explain(world, location, error))?;
+        show_restorable(world, &settings).await.map_err(|error| store_errors::explain(location, error))?;
         Ok(proved??)
     })
 }
@@ -137,7 +137,7 @@ pub fn prune(path: &Path, is_dry_run: bool) -> ExitCode {
     run(async |world| {
         let settings = config::backup(world, path)?;
         let pruned = archive::prune::prune(world, &settings, is_dry_run, &mut print).await;
-        Ok(pruned.map_err(|error| store_errors::explain(world, &settings.location, error))?)
+        Ok(pruned.map_err(|error| store_errors::explain(&settings.location, error))?)
     })
 }
 
@@ -226,7 +226,7 @@ pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> Ex
         {
             return Err(format!("{} is not a valid SQLite file: {why}", settings.location).into());
         }
-        recovered.warnings.iter().for_each(|warning| report(&format!("warning: {warning}")));
+        recovered.warnings.iter().chain(&recovered.loss).for_each(|warning| report(&format!("warning: {warning}")));
         File::open(&recovered.path).and_then(|database| database.sync_all())?;
         let damage =
             (recovered.source != RecoverySource::Backup).then(|| destroyed_in_file(&*world.disk, &recovered.path));

@@ -23,7 +23,7 @@ pub fn check(config: &Config) -> ExitCode {
     run(async |world| {
         let disk = &*world.disk;
         let path = &config.data_dir;
-        let (extensions, warnings) = node::check_inputs(world, config)?;
+        let (extensions, warnings) = node::check_inputs(world, config).await?;
         warnings.iter().for_each(|warning| print(&format!("Warning: {warning}.")));
         let Profiles { cpu, memory, trace } = &config.profiles;
         [cpu, memory, trace]

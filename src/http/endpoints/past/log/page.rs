@@ -212,6 +212,8 @@ pub(crate) struct Page {
     /// When the oldest known command was proposed.
     since: Option<UnixTime>,
     progress: Progress,
+    /// Why the search has ended before the page was full.
+    warning: Option<String>,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -252,6 +254,7 @@ impl Page {
             bytes,
             since,
             progress,
+            warning: None,
         }
     }
 
@@ -275,6 +278,12 @@ impl Page {
     /// Ends the page here, with a cursor for the next one.
     pub(crate) fn pause(&mut self) {
         self.progress = Progress::Paused;
+    }
+
+    /// Ends the page here, because the older entries can't be read.
+    pub(crate) fn interrupt(&mut self, why: String) {
+        self.warning = Some(why);
+        self.pause();
     }
 
     /// Whether the entry matches the filter, and the search is still running.
@@ -344,6 +353,7 @@ impl Page {
             Progress::Searching if self.since.is_some() => page["known_since"] = rfc3339(self.since).into(),
             Progress::Searching | Progress::Complete => {}
         }
+        self.warning.into_iter().for_each(|warning| page["warning"] = warning.into());
         page
     }
 
