@@ -10,5 +10,6 @@ pub mod lanes;
 pub mod libc;
 pub mod log;
 pub mod net;
+pub mod share;
 pub mod trace;
 pub mod vfs;

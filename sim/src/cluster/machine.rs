@@ -33,6 +33,7 @@ use crate::world::entropy::{SimEntropy, Unseeded};
 use crate::world::gate::SimGate;
 use crate::world::lanes::{PanicTrigger, SimLanes};
 use crate::world::net::SimNet;
+use crate::world::share::WithShare;
 use crate::world::vfs::{self, Registered};
 
 /// The node's data directory.
@@ -64,6 +65,9 @@ struct ProcessState {
     began: Duration,
     /// Whether the process has ended by itself.
     has_ended: bool,
+    /// Whether nobody starts the node again, and what its last process has ended with.
+    stays_down: bool,
+    exit: Option<Result<(), String>>,
     /// Whether disk faults have been injected since the process began, or were still active when it began. Only then
     /// may the node stop by itself.
     is_disturbed: bool,
@@ -219,11 +223,22 @@ impl Machine {
             let left = history.members.check_left(&self.name);
             history.record_check(left);
         }
+        let exit = result.as_ref().copied().map_err(ToString::to_string);
+        self.state().exit = Some(exit.clone());
+        if self.state().stays_down {
+            self.shared.trace.line(format_args!("{} stop for good: {exit:?}", self.name));
+            // The process's remaining tasks must not answer any more. The disk serves the checks that follow.
+            self.gate.close_after(0);
+            self.disk.kill();
+            return std::future::pending().await;
+        }
         self.end(match result {
             Err(rqlite::node::Error::Canceled(_)) => Ok(()),
             // The node was asked to stop, and reports that it couldn't leave the cluster, for example because it found
             // no leader. That counts as a normal stop.
             Err(rqlite::node::Error::Leave(_)) => Ok(()),
+            // Faults may keep a stopping node from the object store, or from its successor.
+            Err(rqlite::node::Error::Unarchived(_)) if self.shared.phase() < Phase::Healed => Ok(()),
             result => result.map_err(|error| error.to_string()),
         });
         std::future::pending().await
@@ -350,6 +365,17 @@ impl Machine {
         }
     }
 
+    /// Asks the process to stop, and starts no other.
+    pub fn shut_down(&self) {
+        self.state().stays_down = true;
+        self.ask_to_stop();
+    }
+
+    /// Returns what the last process has ended with, unless it still runs. An error stands for an exit code other than 0.
+    pub fn exit(&self) -> Option<Result<(), String>> {
+        self.state().exit.clone()
+    }
+
     /// Whether the last process was asked to stop, and no other has begun since.
     pub fn is_stopping(&self) -> bool {
         self.state().stop.as_ref().is_some_and(|stop| *stop.borrow())
@@ -452,6 +478,7 @@ impl Machine {
             self.shared.history().hides_emptiness = false;
         }
         state.has_ended = false;
+        state.exit = None;
         state.lease = None;
         state.given_up = 0;
         state.log = Default::default();
@@ -473,7 +500,7 @@ impl Machine {
         World {
             clock: self.clock.clone(),
             net: Arc::new(SimNet::new(&self.name, &self.shared.network, trace.clone())),
-            disk: Arc::new(self.disk.clone()),
+            disk: Arc::new(WithShare(self.disk.clone())),
             entropy: entropy(seed.fork("entropy"), self.is_seeded),
             lanes: Arc::new(
                 SimLanes::new(seed.fork("lanes"), self.disk.clone(), self.options.lane_longest_ms)

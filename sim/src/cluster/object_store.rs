@@ -145,6 +145,8 @@ struct StoreFaults {
     /// Until when a node may be blocked by a request that is never answered.
     waiting_until: Mutex<Duration>,
     outage: Range<Duration>,
+    /// See [`Store::hang`].
+    is_hung: AtomicBool,
     /// How many more requests get a 403 in the current burst.
     burst: Mutex<u64>,
     /// The cluster whose phases decide when there are faults.
@@ -173,11 +175,13 @@ impl Faults for StoreFaults {
         }
         let is_in_burst = *burst > 0;
         *burst = burst.saturating_sub(1);
+        let away = if self.storage.hangs { Outcome::Never } else { Outcome::Refused(503) };
         let fate = match () {
+            () if self.is_hung.load(Ordering::Relaxed) => Outcome::Never,
             // A restore or a backup starts over after several refusals, so with constant faults it might never finish.
             // If the run waits too long for one, these faults therefore pause, like all other faults.
             () if shared.phase() >= Phase::Healed || shared.lacks_writes() => Outcome::Done,
-            () if self.outage.contains(&clock::elapsed()) && !awaits_data => Outcome::Refused(503),
+            () if self.outage.contains(&clock::elapsed()) && !awaits_data => away,
             () if is_in_burst => Outcome::Refused(403),
             () if drawn >= 1_000 - unanswered => Outcome::Never,
             () if drawn < refused => Outcome::Refused(random.one_of(REFUSALS)),
@@ -205,7 +209,7 @@ impl Faults for StoreFaults {
                 *until = (clock::elapsed() + REQUEST_TIMEOUT * (1 + FIRST_BACKOFF_FACTOR)).max(*until);
                 Event::ObjectStoreSilent
             }
-            Outcome::Done | Outcome::CutShort => return fate,
+            Outcome::Done | Outcome::CutShort | Outcome::Late(_) => return fate,
         };
         shared.history().reached.note(reached);
         fate
@@ -230,6 +234,7 @@ impl Store {
             random,
             waiting_until,
             outage,
+            is_hung: AtomicBool::new(false),
             burst: Mutex::new(0),
             main: shared.clone().into(),
             heads: Mutex::default(),
@@ -380,6 +385,11 @@ impl Store {
         }
         self.objects.set_quota(None);
         self.objects.set_listings(Listings { lag: Duration::ZERO, cut_after });
+    }
+
+    /// Decides whether the object store leaves all further requests unanswered.
+    pub fn hang(&self, is_hung: bool) {
+        self.faults.is_hung.store(is_hung, Ordering::Relaxed);
     }
 
     /// Returns the names of the objects that [`Store::lose_objects`] has hit.

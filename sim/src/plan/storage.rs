@@ -19,6 +19,8 @@ pub struct Storage {
     pub refuses_quotes: bool,
     /// Whether the object store may refuse all requests for a while.
     pub has_outages: bool,
+    /// Whether it leaves the requests unanswered during that time, instead of refusing them.
+    pub hangs: bool,
     pub is_compressed: bool,
     pub is_vacuumed: bool,
     /// Whether the object store supports conditional writes.
@@ -66,6 +68,7 @@ impl Storage {
             at: more.one_of(["latest", "latest", "backup", "point"]),
             adopts: more.chance(1, 4),
             has_outages: true,
+            hangs: archive.fork("hangs").chance(1, 3),
             refuses_quotes: more.chance(1, 5),
             interval_ms: random.between(200, 2_000),
             is_compressed: random.chance(2, 3),

@@ -8,6 +8,7 @@
 mod members;
 mod panics;
 mod quorum;
+mod stop;
 mod store;
 
 use std::time::Duration;
@@ -60,6 +61,10 @@ impl<'a> Exercises<'a> {
         self.outlive_a_named_point().await?;
         if random.chance(1, 4) {
             self.survive_panics(&mut random).await?;
+        }
+        let archive = self.store.filter(|store| store.archive_interval().is_some());
+        if let Some(store) = archive.filter(|_| random.fork("stop").chance(1, 2)) {
+            return self.stop_the_cluster(store, &mut random).await;
         }
         match (random.below(7), follower) {
             (1.., _) if cluster.voters == 1 && voters.len() > 2 => self.replace_the_first_node(&mut random).await,

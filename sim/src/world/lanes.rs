@@ -14,6 +14,7 @@
 
 pub(super) mod worker;
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -28,6 +29,15 @@ use worker::Worker;
 
 /// The lane that writes Raft's log.
 const LOG: &str = "raft-log";
+
+thread_local! {
+    static IS_ON_LANE: Cell<bool> = const { Cell::new(false) };
+}
+
+/// Whether the caller is a job of a lane, and not a task.
+pub(super) fn is_on_lane() -> bool {
+    IS_ON_LANE.get()
+}
 
 /// Starts the lanes of a node.
 pub struct SimLanes {
@@ -127,6 +137,11 @@ impl Lanes for SimLanes {
 
 impl Jobs for Task {
     fn submit(&self, job: Job) {
+        let job = Box::new(move || {
+            IS_ON_LANE.set(true);
+            job();
+            IS_ON_LANE.set(false);
+        });
         // After a crash the task is gone. Destructors may still submit jobs, but these never run.
         let _ = self.0.send(job);
     }

@@ -15,9 +15,17 @@ use rqlite::world::{Disk, File, Open, Stat, World, os};
 use sim::world::disk::{Counted, Error, Failure, PowerFailure, SimDisk};
 
 const NAME: &str = "db.history/cluster/line/base/1";
+const DIRECTORY: &str = "/backups";
+
+/// Returns a disk that has the directory of the object store.
+fn new_disk(seed: u64) -> SimDisk {
+    let disk = SimDisk::new(seed);
+    disk.create_dir(Path::new(DIRECTORY)).and_then(|()| disk.sync_dir(Path::new("/"))).unwrap();
+    disk
+}
 
 fn open(disk: &SimDisk) -> Folder {
-    Folder::open(&World { disk: Arc::new(disk.clone()), ..os::world() }, Path::new("/backups/here"))
+    Folder::open(&World { disk: Arc::new(disk.clone()), ..os::world() }, Path::new(DIRECTORY))
 }
 
 async fn write(folder: &Folder, content: String) -> bool {
@@ -44,7 +52,7 @@ async fn content(bucket: &dyn Bucket) -> Result<Vec<u8>, objects::Error> {
 #[tokio::test]
 async fn an_object_that_was_written_outlives_the_power() {
     for after in 0.. {
-        let disk = SimDisk::new(after);
+        let disk = new_disk(after);
         disk.arm(Failure { counted: Counted::Changes, path: String::new(), after, error: Error::Io });
         let is_written = write(&open(&disk), "first".into()).await;
         assert_eq!(is_written, disk.disarm() > 0, "change {after} fails");
@@ -60,7 +68,7 @@ async fn an_object_that_was_written_outlives_the_power() {
 #[tokio::test]
 async fn an_object_without_labels_outlives_the_power() {
     for after in 0.. {
-        let disk = SimDisk::new(after);
+        let disk = new_disk(after);
         disk.arm(Failure { counted: Counted::Changes, path: String::new(), after, error: Error::Io });
         let is_written = put(&open(&disk), NAME, &Labels::new(), Condition::Absent, "pack".into()).await.is_ok();
         assert_eq!(is_written, disk.disarm() > 0, "change {after} fails");
@@ -80,7 +88,7 @@ async fn a_replacement_that_fails_leaves_an_object_with_its_own_labels() {
         (Error::PowerCut, Some(PowerFailure::Random)),
     ] {
         for after in 0.. {
-            let disk = SimDisk::new(after);
+            let disk = new_disk(after);
             assert!(write(&open(&disk), "old".into()).await);
             disk.arm(Failure { counted: Counted::Changes, path: String::new(), after, error });
             let is_written = write(&open(&disk), "new".into()).await;
@@ -100,7 +108,7 @@ async fn a_replacement_that_fails_leaves_an_object_with_its_own_labels() {
 /// The writer and the reader run concurrently, on separate threads.
 #[tokio::test]
 async fn an_object_that_is_replaced_is_read_with_its_own_labels() {
-    let disk = SimDisk::new(1);
+    let disk = new_disk(1);
     let writer = open(&disk);
     let reader = open(&disk);
     assert!(write(&writer, "0".into()).await);
@@ -119,7 +127,7 @@ async fn an_encrypted_object_is_not_damaged_because_a_read_fails() {
     // This pair of keys is only for this test.
     const PUBLIC: &str = "age16cyg8ukhs623zkpjmrh8pp870s45hjrh59ku6fhdueccnvv2649sauuk4t";
     const SECRET: &str = "AGE-SECRET-KEY-17NY4YCNRAW82HDE26T4PRWPTCZCXMS5K67FEX3NPWE28UX02KWMQUDP908";
-    let disk = SimDisk::new(1);
+    let disk = new_disk(1);
     let keys = Keys { encrypt_to: vec![PUBLIC.into()], decrypt_with: "/key".into() };
     replace_small(&disk, &keys.decrypt_with, SECRET.as_bytes()).unwrap();
     let bucket = Encrypted::new(Arc::new(disk.clone()), Box::new(open(&disk)), &keys);
@@ -133,10 +141,13 @@ async fn an_encrypted_object_is_not_damaged_because_a_read_fails() {
             assert_eq!(found, Ok(true));
             break;
         }
-        assert!(matches!(found, Err(objects::Error::Failed(_))), "read {after} fails: {found:?}");
+        assert!(
+            matches!(found, Err(objects::Error::Failed(_) | objects::Error::Unavailable(_))),
+            "read {after} fails: {found:?}"
+        );
     }
 
-    assert!(disk.flip_bit(&Path::new("/backups/here").join(NAME), 8 * 400_000));
+    assert!(disk.flip_bit(&Path::new(DIRECTORY).join(NAME), 8 * 400_000));
     let found = content(&bucket).await.map(drop);
     assert!(matches!(found, Err(objects::Error::Damaged(_))), "{found:?}");
 }
@@ -145,8 +156,8 @@ async fn an_encrypted_object_is_not_damaged_because_a_read_fails() {
 /// writer's check of the old object and its last rename.
 #[tokio::test]
 async fn a_writer_keeps_others_out_until_it_is_done() {
-    let disk = Arc::new(Contested { disk: SimDisk::new(1), steps: Mutex::default() });
-    let folder = Folder::open(&World { disk: disk.clone(), ..os::world() }, Path::new("/backups/here"));
+    let disk = Arc::new(Contested { disk: new_disk(1), steps: Mutex::default() });
+    let folder = Folder::open(&World { disk: disk.clone(), ..os::world() }, Path::new(DIRECTORY));
     put(&folder, NAME, &Labels::new(), Condition::Absent, "first".into()).await.unwrap();
     assert!(write(&folder, "second".into()).await);
     let steps = disk.steps.lock();

@@ -6,12 +6,14 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod abandoned_undo;
+mod absent_store;
 mod backup_length;
 mod bad_leader;
 mod bandwidth;
 mod broken_forwarding;
 mod checkpoint;
 mod cluster_outage;
+mod cluster_stop;
 mod deposed_archiver;
 mod determinism;
 mod disk;

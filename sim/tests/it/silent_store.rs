@@ -33,7 +33,7 @@ async fn an_answer_that_stalls_is_given_up() {
     let store = S3::open(&Http::new(&world).unwrap(), &settings).unwrap();
     scope(1, async {
         let listed = timeout(HANG_TIMEOUT, store.names("db")).await.expect("the list hangs");
-        assert!(matches!(&listed, Err(Error::Failed(why)) if why.contains("does not answer")), "{listed:?}");
+        assert!(matches!(&listed, Err(Error::Unavailable(why)) if why.contains("does not answer")), "{listed:?}");
 
         let (_, content) = store.read("db").await.unwrap();
         let read = timeout(HANG_TIMEOUT, content.try_collect::<Vec<_>>()).await.expect("the download hangs");

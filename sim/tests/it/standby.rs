@@ -52,16 +52,16 @@ async fn wait_for_page(node: &mut Node, path: &str, text: &str) {
     node.wait_for(text, async |client| page(client, path).await?.to_string().contains(text).then_some(())).await;
 }
 
-async fn wait_for_problem(node: &mut Node, kind: &str) {
+pub async fn wait_for_problem(node: &mut Node, kind: &str) {
     wait_for_page(node, "/status?key=health", kind).await;
 }
 
-async fn back_up(node: &mut Node, parameters: &str) {
+pub async fn back_up(node: &mut Node, parameters: &str) {
     let path = format!("/auto-backup?{parameters}");
     node.wait_for(&path, async |client| client.post(&path, "", MINUTE).await.ok().filter(|it| it.status == 200)).await;
 }
 
-async fn promote(node: &mut Node, parameters: &str) -> (u16, String) {
+pub async fn promote(node: &mut Node, parameters: &str) -> (u16, String) {
     let answer = node.client.post(&format!("/auto-backup?promote{parameters}"), "", MINUTE).await.unwrap();
     (answer.status, answer.text().to_string())
 }

@@ -17,7 +17,7 @@ const TRANSFER_TIME: Duration = Duration::from_secs(90);
 const CHUNK_BYTES: usize = 512 << 10;
 
 /// Returns a database of more than 16 MiB that isn't in WAL mode.
-fn large_database() -> Vec<u8> {
+pub fn large_database() -> Vec<u8> {
     let database = rusqlite::Connection::open_in_memory().unwrap();
     let sql = "CREATE TABLE t(a PRIMARY KEY); INSERT INTO t VALUES ('loaded');
                CREATE TABLE ballast AS SELECT zeroblob(17 << 20)";

@@ -51,6 +51,8 @@ pub enum Outcome {
     CutShort,
     /// The request is neither answered nor carried out.
     Never,
+    /// The request is carried out after this time, even if its client has gone by then. Only for `PutObject`.
+    Late(Duration),
 }
 
 /// Decides which requests go wrong, and how.
@@ -389,7 +391,18 @@ impl S3 for Objects {
         let body = collect(input.body).await?;
         let metadata = input.metadata.unwrap_or_default().into_iter().collect();
         let conditions = (input.if_match, input.if_none_match);
-        let etag = self.write((input.bucket, input.key), body, metadata, conditions, fate)?;
+        let objects = self.clone();
+        let write = move || objects.write((input.bucket, input.key), body, metadata, conditions, fate);
+        let etag = match fate {
+            Outcome::Late(delay) => {
+                let late = async move {
+                    tokio::time::sleep(delay).await;
+                    write()
+                };
+                tokio::spawn(late).await.expect("a write doesn't panic")?
+            }
+            _ => write()?,
+        };
         Ok(S3Response::new(PutObjectOutput { e_tag: Some(etag), ..Default::default() }))
     }
 

@@ -18,6 +18,7 @@ const STORAGE: Storage = Storage {
     adopts: false,
     refuses_quotes: false,
     has_outages: false,
+    hangs: false,
     is_compressed: true,
     is_vacuumed: false,
     is_conditional: true,

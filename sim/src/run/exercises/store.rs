@@ -91,7 +91,7 @@ impl Exercises<'_> {
         recovered.map_err(|why| format!("recovery: it is refused after a promotion: {why}"))
     }
 
-    async fn promote(&self) -> Checked {
+    pub(super) async fn promote(&self) -> Checked {
         self.back_up("/auto-backup?promote").await
     }
 
@@ -169,7 +169,7 @@ impl Exercises<'_> {
     }
 
     /// Recovers the newest state, which the model must have at `index` or later. Returns why the recovery has failed.
-    async fn recover_newest(&self, index: Index, what: &str, random: &mut Random) -> Result<(), String> {
+    pub(super) async fn recover_newest(&self, index: Index, what: &str, random: &mut Random) -> Result<(), String> {
         let file = recover(self.leader(), Target::Latest, random, self.shared).await?;
         self.shared.claim_file(what, index..=Index::MAX, &file);
         Ok(())

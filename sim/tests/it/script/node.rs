@@ -136,6 +136,12 @@ impl Node {
         self.kill().await;
     }
 
+    /// Does the same as [`Node::stop`], and returns the error with which the process has ended.
+    pub async fn exit(&self) -> Result<(), String> {
+        self.stop().await;
+        self.machine.exit().expect("it has ended")
+    }
+
     /// Restarts the node with a `peers.json` that names only itself. The node must stop, and the file is removed again.
     pub async fn expect_refused_recovery(&self) {
         self.kill().await;

@@ -133,6 +133,11 @@ impl Scene {
         node
     }
 
+    /// Returns the machine of a new cluster of one node, which doesn't run yet.
+    pub fn machine(&self, name: &str, flags: &'static [&'static str]) -> Node {
+        self.node(name, flags, 0, 0, &self.stage.history())
+    }
+
     /// Starts the cluster `first`, which makes backups. `more` is added to its settings.
     pub async fn start_first(&self, more: &Value) -> Node {
         self.start("first", self.settings(true, NAME, more), BACKUP, 0).await
