@@ -224,7 +224,11 @@ pub async fn is_empty(http: &Http, settings: &Restore) -> Result<bool, RestoreEr
         }
         let mut archive = bucket.list_under(&timelines::root_of(name), "");
         if !exists(Record::name(name)).await? {
-            return Ok(!exists(heartbeat_name(name)).await? && archive.try_next().await?.is_none());
+            let is_empty = archive.try_next().await?.is_none();
+            if is_empty && exists(heartbeat_name(name)).await? {
+                tracing::warn!("another cluster has been here, but the store has none of its data");
+            }
+            return Ok(is_empty);
         }
         // A cluster may have been lost during its first upload, of which only pages have arrived.
         let Evidence { record, version, .. } = Box::pin(Evidence::gather(&*bucket, settings)).await?;
@@ -312,6 +316,16 @@ pub async fn standings(bucket: &dyn Bucket, settings: &Restore) -> Result<BTreeM
                 == Some(source);
         let standing = match &verdict {
             _ if source.status == Status::SetAside => "set aside, so a recovery takes it only with \"at\"",
+            Verdict::Take(taken)
+                if taken.cluster == source.cluster
+                    && is_last
+                    && evidence
+                        .record
+                        .left_behind(Some(&taken.cluster), &taken.restorable().unwrap_or_default())
+                        .is_some() =>
+            {
+                "the current timeline, which lacks the last writes of a stop, so a recovery takes it only with \"at\""
+            }
             Verdict::Take(taken) | Verdict::Incomplete(taken)
                 if *taken == source || taken.timeline().is_none() && taken.cluster == source.cluster && is_last =>
             {

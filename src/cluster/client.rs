@@ -96,10 +96,12 @@ impl Client {
         }
     }
 
-    /// Whether the node at `address` leads with every acknowledged write, and hasn't been asked to stop.
-    pub async fn leads_on(&self, address: &str, timeout: Duration) -> bool {
-        let answer = self.ask(address, Kind::Describe(Describe { as_leader: true }), timeout).await;
-        matches!(answer, Ok(Answer::Description(description)) if !description.is_stopping)
+    /// Describes the node at `address`, if it leads with every acknowledged write.
+    pub async fn describe_if_leader(&self, address: &str, timeout: Duration) -> Option<Description> {
+        match self.ask(address, Kind::Describe(Describe { as_leader: true }), timeout).await {
+            Ok(Answer::Description(description)) => Some(description),
+            _ => None,
+        }
     }
 
     /// Joins a cluster through the node at `address`, following its redirect if it isn't the leader. Returns the

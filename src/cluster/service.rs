@@ -102,10 +102,12 @@ impl ClusterService {
         }
         let answer = match kind {
             Kind::Describe(describe) if describe.as_leader => match self.store.consistency().confirmed_index().await {
-                Ok(commit_index) => {
-                    let is_stopping = self.store.archive().is_stopping();
-                    Answer::Description(Description { commit_index, is_stopping, ..Description::default() })
-                }
+                Ok(commit_index) => Answer::Description(Description {
+                    commit_index,
+                    is_stopping: self.store.archive().is_stopping(),
+                    lacks_archive: !self.store.archive().is_wanted(),
+                    ..Description::default()
+                }),
                 Err(error) => failed(&error),
             },
             Kind::Describe(_) => {
@@ -118,7 +120,8 @@ impl ClusterService {
                     commit_index: self.store.consistency().acknowledged_index(),
                     leader_raft_addr: self.leader_address(),
                     is_member: !members.is_empty(),
-                    is_stopping: self.store.archive().is_stopping(),
+                    is_stopping: false,
+                    lacks_archive: false,
                     members: members.into_iter().filter(|_| is_leader).map(|member| member.id).collect(),
                     is_membership_unconfirmed: !is_leader || !self.store.members().is_committed(),
                     recovery: self.store.consistency().recovery_progress(),

@@ -2,14 +2,18 @@
 //! server can block forever, and can't be cancelled.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::runtime::{Handle, RuntimeFlavor};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::Error;
-use rqlite_base::world::Lane;
+use rqlite_base::world::disk::read_small;
+use rqlite_base::world::{Disk, Lane};
 
 /// How long a client, or a start, waits for the first answer of an object store.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -22,8 +26,44 @@ pub async fn answered<T, E: From<Error>>(request: impl Future<Output = Result<T,
     timeout(ANSWER_TIMEOUT, request).await.unwrap_or_else(|_| Err(silent(ANSWER_TIMEOUT).into()))
 }
 
+/// Reads a file with keys or credentials, which may be on a file server too. A worker of tokio first hands its other tasks
+/// to another thread.
+pub(crate) fn read_keys(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
+    let has_workers = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
+    if has_workers { tokio::task::block_in_place(|| read_small(disk, path)) } else { read_small(disk, path) }
+}
+
 fn silent(time: Duration) -> Error {
     Error::Unavailable(format!("no answer within {time:?}"))
+}
+
+/// Whether an object store has stopped answering over HTTP. The retries of a request take minutes, and health shouldn't
+/// wait for them. Clones share the state.
+#[derive(Clone, Default)]
+pub(crate) struct Silence(Arc<Mutex<Heard>>);
+
+#[derive(Default)]
+struct Heard {
+    last: Option<Instant>,
+    is_silent: bool,
+}
+
+impl Silence {
+    pub(crate) fn note_response(&self) {
+        *self.0.lock() = Heard { last: Some(Instant::now()), is_silent: false };
+    }
+
+    /// Notes that a request which `began` then has got no response in time. That says nothing if others have got one.
+    pub(crate) fn note_timeout(&self, began: Instant) {
+        let mut heard = self.0.lock();
+        if heard.last.is_none_or(|last| last <= began) && !std::mem::replace(&mut heard.is_silent, true) {
+            tracing::warn!("{}", silent(CALL_TIMEOUT));
+        }
+    }
+
+    pub(crate) fn error(&self) -> Option<Error> {
+        self.0.lock().is_silent.then(|| silent(CALL_TIMEOUT))
+    }
 }
 
 /// The calls to a file system that haven't returned. Clones share them.
@@ -84,6 +124,23 @@ impl Calls {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Opening a named pipe blocks until it has a writer, who is here a task of the same, single worker.
+    #[test]
+    fn a_file_of_keys_that_hangs_holds_up_no_other_task() {
+        let directory = tempfile::tempdir().unwrap();
+        let pipe = directory.path().join("pipe");
+        assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
+        let disk = rqlite_os::world().disk;
+        let reading = runtime.spawn(async move {
+            let (other, path) = (disk.clone(), pipe.clone());
+            let writing = tokio::spawn(async move { other.open(&path, rqlite_base::world::Open::Write) });
+            drop(read_keys(&*disk, &pipe));
+            writing.await.unwrap().is_ok()
+        });
+        assert!(runtime.block_on(reading).unwrap());
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_week_without_an_answer_costs_few_threads() {

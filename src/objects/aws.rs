@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 
 use super::Error;
+use super::availability::read_keys;
 use super::profile::Sections;
 use rqlite_base::secret::Secret;
 use rqlite_base::world::World;
-use rqlite_base::world::disk::read_small;
 
 /// Groups of environment variables with credentials, in AWS's order of precedence. A group is used if its first
 /// variable is set.
@@ -131,7 +131,7 @@ impl Profile {
         let mut sections = |variable: &str, usual: &str| {
             let given = non_empty(world.host.env(variable)).map(PathBuf::from);
             let path = given.or_else(|| Some(Path::new(&world.host.env("HOME")?).join(".aws").join(usual)))?;
-            let read = read_small(&*world.disk, &path);
+            let read = read_keys(&*world.disk, &path);
             let bytes = read.map_err(|error| unreadable = Some(format!("{}: {error}", path.display()))).ok()??;
             Some(Sections::parse(&String::from_utf8_lossy(&bytes)))
         };

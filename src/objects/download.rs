@@ -263,7 +263,7 @@ mod tests {
     async fn a_store_that_stays_away_ends_the_read() {
         for first in [3, 2 * RANGE_BYTES as usize] {
             let (content, _) = start(&object(), first, |_, _| Err(AttemptError::no_response("no route".into())));
-            assert_eq!(read_all(content).await.err(), Some(Error::Failed("no route".into())));
+            assert_eq!(read_all(content).await.err(), Some(Error::Unavailable("no route".into())));
         }
     }
 }

@@ -26,7 +26,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::accounts::Accounts;
-use super::availability::Calls;
+use super::availability::{Calls, Silence};
 use super::bandwidth::{Bandwidth, Priority, Throttle, ThrottledBody};
 use super::dialect::Dialect;
 use super::download::{OpenRange, download, download_in_steps};
@@ -59,6 +59,7 @@ pub struct Http {
     pub(crate) accounts: Arc<Accounts>,
     /// For an object store that is a directory.
     pub(crate) calls: Calls,
+    silence: Silence,
     /// Header that makes the end of a multipart upload conditional. `object_store` has no option for it.
     condition: Arc<Mutex<Option<(HeaderName, HeaderValue)>>>,
     /// Whether an object store has demanded checksums with writes.
@@ -75,6 +76,11 @@ pub struct Http {
 }
 
 impl Http {
+    /// Returns the error of an object store that has stopped answering, even while the requests are still retried.
+    pub fn silence(&self) -> Option<Error> {
+        self.silence.error()
+    }
+
     /// Returns a client that trusts the certificate authorities in `AWS_CA_BUNDLE`, or else those that the machine
     /// trusts.
     pub fn new(world: &World) -> Result<Self, Error> {
@@ -91,6 +97,7 @@ impl Http {
             throttle: Throttle::default(),
             accounts: Arc::default(),
             calls: Calls::default(),
+            silence: Silence::default(),
             condition: Arc::default(),
             checksums: Arc::default(),
             repeats_encryption: Arc::default(),
@@ -217,7 +224,10 @@ impl HttpService for Http {
             match timeout_at(deadline(), &mut responding).await {
                 Ok(response) => break response,
                 Err(_) if Instant::now() < deadline() => {}
-                Err(_) => return Err(timed_out()),
+                Err(_) => {
+                    self.silence.note_timeout(began);
+                    return Err(timed_out());
+                }
             }
         };
         let response = response.map_err(|error| {
@@ -226,6 +236,7 @@ impl HttpService for Http {
         })?;
         let (head, body) = response.into_parts();
         self.accounts.note_response(head.status);
+        self.silence.note_response();
         // Of a redirect, and of the refusal of a HEAD request, the library `object_store` passes on nothing useful.
         if (head.status.is_redirection() || is_head && head.status == StatusCode::BAD_REQUEST)
             && let Some(region) = other_region(head.headers.get(REGION_HEADER), signature.as_ref())

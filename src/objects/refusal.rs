@@ -74,7 +74,8 @@ impl Refusal {
             // Azure adds lines with the id and the time of the request.
             text.split_once(&format!("</{tag}>"))?.0.lines().next()
         };
-        let [code, message] = ["Code", "Message"].map(|tag| between(tag).unwrap_or_default().into());
+        let texts = ["Code", "Message"].map(|tag| between(tag).unwrap_or_default());
+        let [code, message] = texts.map(|text| quick_xml::escape::unescape(text).unwrap_or(text.into()).into_owned());
         let refusal = Self { status: Some(status), code, message, subject: Box::default() };
         match between("Region").filter(|_| REGION_CODES.contains(&&*refusal.code)) {
             Some(region) => refusal.with_hint(&format!(

@@ -12,7 +12,6 @@ use std::time::UNIX_EPOCH;
 
 use nix::fcntl::{PosixFadviseAdvice, posix_fadvise};
 use nix::sys::resource::{Resource, getrlimit};
-use tokio::runtime::{Handle, RuntimeFlavor};
 
 use rqlite_base::world::disk::{Disk, File, Open, Stat, link_by_copy};
 
@@ -32,13 +31,6 @@ pub(crate) struct FileSystem;
 
 struct OsFile(fs::File);
 
-/// Makes a `call` that looks a path up. Any path may lead to a file server that hangs, so a worker of tokio first hands
-/// its other tasks to another thread.
-fn blocking<R>(call: impl FnOnce() -> R) -> R {
-    let has_workers = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
-    if has_workers { tokio::task::block_in_place(call) } else { call() }
-}
-
 /// Returns the permissions of something new in a directory with the permissions `parent`, if that one is shared. Every
 /// `mkdir` lets others read, so that alone shows no intent to share.
 fn shared_mode(parent: u32, is_dir: bool) -> Option<u32> {
@@ -55,11 +47,11 @@ impl Disk for FileSystem {
     fn open(&self, path: &Path, mode: Open) -> io::Result<Box<dyn File>> {
         let mut options = fs::OpenOptions::new();
         options.read(true).write(mode != Open::Read).create(mode == Open::Create).create_new(mode == Open::CreateNew);
-        Ok(Box::new(OsFile(blocking(|| options.truncate(false).open(path))?)))
+        Ok(Box::new(OsFile(options.truncate(false).open(path)?)))
     }
 
     fn create_dir(&self, path: &Path) -> io::Result<()> {
-        blocking(|| fs::create_dir_all(path))
+        fs::create_dir_all(path)
     }
 
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Any + Send + Sync>> {
@@ -94,7 +86,7 @@ impl Disk for FileSystem {
     }
 
     fn stat(&self, path: &Path) -> io::Result<Stat> {
-        let meta = blocking(|| fs::metadata(path))?;
+        let meta = fs::metadata(path)?;
         Ok(Stat {
             size: meta.size(),
             inode: meta.ino(),
@@ -109,15 +101,15 @@ impl Disk for FileSystem {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        blocking(|| fs::rename(from, to))
+        fs::rename(from, to)
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
         // A file with another name frees no space. It may be the database, whose locks a second descriptor would release.
         let is_large = |meta: fs::Metadata| meta.is_file() && meta.len() >= LARGE && meta.nlink() == 1;
-        let is_large = blocking(|| fs::symlink_metadata(path)).is_ok_and(is_large);
+        let is_large = fs::symlink_metadata(path).is_ok_and(is_large);
         let file = is_large.then(|| fs::File::open(path)).and_then(Result::ok);
-        blocking(|| fs::remove_file(path))?;
+        fs::remove_file(path)?;
         if let Some(file) = file {
             let _ = REMOVED.send(file);
         }
@@ -125,16 +117,16 @@ impl Disk for FileSystem {
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        blocking(|| fs::remove_dir(path))
+        fs::remove_dir(path)
     }
 
     fn sync_dir(&self, directory: &Path) -> io::Result<()> {
-        blocking(|| fs::File::open(directory)?.sync_all())
+        fs::File::open(directory)?.sync_all()
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
-        for entry in blocking(|| fs::read_dir(directory))? {
+        for entry in fs::read_dir(directory)? {
             names.push(entry?.file_name().to_string_lossy().into_owned());
         }
         names.sort();
@@ -241,21 +233,6 @@ mod tests {
         ] {
             assert_eq!(shared_mode(parent, true).zip(shared_mode(parent, false)), want, "{parent:o}");
         }
-    }
-
-    /// Opening a named pipe blocks until it has a second user, who is here a task of the same, single worker.
-    #[test]
-    fn a_call_that_hangs_holds_up_no_other_task() {
-        let directory = tempfile::tempdir().unwrap();
-        let pipe = directory.path().join("pipe");
-        nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
-        let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).build().unwrap();
-        let reading = runtime.spawn(async move {
-            let other = pipe.clone();
-            let writing = tokio::spawn(async move { FileSystem.open(&other, Open::Write) });
-            FileSystem.open(&pipe, Open::Read).is_ok() && writing.await.unwrap().is_ok()
-        });
-        assert!(runtime.block_on(reading).unwrap());
     }
 
     #[test]

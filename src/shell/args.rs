@@ -417,7 +417,7 @@ mod tests {
             other => panic!("{other:?}"),
         };
         insta::assert_snapshot!(print("--help"));
-        insta::assert_snapshot!(print("-v"), @"Version 10, commit unknown, built on unknown, release 0.5.0");
+        insta::assert_snapshot!(print("-v"), @"Version 10, commit unknown, built on unknown, release 0.6.0");
     }
 
     #[test]

@@ -463,7 +463,7 @@ fn a_store_or_a_file_that_can_not_be_used_is_named() {
         check(&["-restore-from", &config, "-at", "a/11", &file], want);
     };
 
-    let missing = format!("the store's directory {store} doesn't exist");
+    let missing = format!("the directory {store} doesn't exist");
     check_archive(&missing);
     check(&["-drill", &config], &missing);
 

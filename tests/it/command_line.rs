@@ -26,7 +26,7 @@ fn what_is_printed_and_the_exit_code() {
     let version = Command::new(shell).arg("-v").output().unwrap();
     assert_eq!(
         String::from_utf8_lossy(&version.stdout),
-        "Version 10, commit unknown, built on unknown, release 0.5.0\n"
+        "Version 10, commit unknown, built on unknown, release 0.6.0\n"
     );
     assert!(version.status.success());
 

@@ -57,6 +57,44 @@ fn a_node_with_data_starts_without_its_share_and_goes_on_when_it_is_back() {
     }
 }
 
+/// The mount point stays when the volume goes, and looks like a store that somebody has emptied.
+#[test]
+fn writes_below_a_mount_point_fail_the_stop_and_reach_the_volume_with_the_next_one() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let mut node = start(&scene, &["-backup=/mnt/shop"]).await;
+        let [directory, volume, below] = [DIRECTORY, "/volume", "/below"].map(Path::new);
+        node.disk.rename(directory, volume).and_then(|()| node.disk.create_dir(directory)).unwrap();
+        node.write().await;
+        let error = node.exit().await.unwrap_err();
+        assert!(error.contains("Check that its volume is mounted"), "{error}");
+
+        node.disk.rename(directory, below).and_then(|()| node.disk.rename(volume, directory)).unwrap();
+        node.start().await;
+        let rows = node.rows.clone();
+        node.wait_for_rows(&rows).await;
+        assert_eq!(node.exit().await, Ok(()));
+        rqlite::world::disk::remove_all(&node.disk, Path::new("/data")).unwrap();
+        let mut new = scene.machine("new", &["-backup=/mnt/shop"]);
+        new.disk.copy(&node.disk);
+        new.start().await;
+        new.wait_for_rows(&rows).await;
+    });
+}
+
+#[test]
+fn health_tells_of_a_store_that_hangs_before_the_retries_have_ended() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let mut node = scene.start_first(&json!({"history": {"every": "1s"}})).await;
+        node.write().await;
+        node.wait_for_archive().await;
+        scene.decide(|_, _| Some(Outcome::Never));
+        node.write().await;
+        sleep(Duration::from_secs(40)).await;
+        let health = node.status("health").await.to_string();
+        assert!(health.contains("archive_fails") && health.contains("the store is unavailable"), "{health}");
+    });
+}
+
 #[test]
 fn a_standby_whose_share_hangs_says_so_and_can_be_promoted() {
     script::with_store(SEEDS, async |scene: Scene| {
@@ -99,10 +137,14 @@ fn the_recent_writes_are_listed_and_undone_without_the_store() {
 
 #[test]
 fn a_cluster_that_was_lost_before_its_first_upload_starts_again() {
-    script::with_store(SEEDS, async |scene: Scene| {
+    lose_a_cluster_without(|key| key == NAME || key.contains("/base/"));
+    lose_a_cluster_without(|key| !key.contains(".owner/"));
+}
+
+fn lose_a_cluster_without(is_refused: fn(&str) -> bool) {
+    script::with_store(SEEDS, async move |scene: Scene| {
         let settings = scene.settings(true, NAME, &json!({"history": {"every": "1s"}}));
-        let is_data = |key: &str| key == NAME || key.contains("/base/");
-        scene.decide(move |what, key| (what == "PutObject" && is_data(key)).then_some(Outcome::Refused(400)));
+        scene.decide(move |what, key| (what == "PutObject" && is_refused(key)).then_some(Outcome::Refused(400)));
         let mut lost = scene.start("lost", settings.clone(), &["-backup=/backup.json"], 0).await;
         lost.write().await;
         sleep(MINUTE).await;

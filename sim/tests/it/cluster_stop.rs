@@ -209,3 +209,23 @@ fn a_promotion_after_a_crash_reports_what_is_known_to_be_lost() {
         assert!(status == 200 && answer.contains("not reached the store"), "{answer}");
     });
 }
+
+#[test]
+fn a_leader_does_not_leave_its_writes_to_a_successor_without_backups() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let [mut first, second, third] = scene.start_each(&settings(&scene), [BACKUP, &[], &[]]).await;
+        first.write().await;
+        first.end_invariants();
+        while !first.leads() {
+            let leader = if second.leads() { &second } else { &third };
+            leader.stop().await;
+            leader.start().await;
+            first.write().await;
+        }
+        back_up(&mut first, "").await;
+        treat_uploads(&scene, "/log/", Outcome::Refused(503));
+        first.write().await;
+        let error = first.exit().await.unwrap_err();
+        assert!(error.contains("the new leader makes no log archive"), "{error}");
+    });
+}

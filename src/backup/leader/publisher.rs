@@ -164,14 +164,27 @@ impl<T> Publisher<T> {
         capabilities
     }
 
-    /// Returns the logged message about the last round, if that has failed, and this node still publishes.
+    /// Returns the logged message about the last round, if that has failed or hangs, and this node still publishes.
     pub fn failure(&self) -> Option<String>
     where
         Self: Job,
     {
         let health = self.health();
-        let error = health.begun.and(health.error.as_ref().map(|error| &error.text))?;
+        let error = health.error.as_ref().map(|error| error.text.clone());
+        let error = health.begun.and(error.or_else(|| Some(self.http.silence()?.to_string())))?;
         Some(format!("{} {}: {error}", Self::FAILURE_PREFIX, self.location))
+    }
+
+    /// Says that the location has lost all backups of this cluster, unless a person has accepted that.
+    pub(crate) fn vanished(&self) -> Option<String> {
+        let view = self.recorder.view()?;
+        view.record.began_anew.contains(&view.leader.cluster).then(|| {
+            format!(
+                "all earlier backups have vanished from {}, and a new store has begun there. Check that its volume is mounted; \
+                 to go on with the new store, promote this cluster (.promote, or POST /auto-backup?promote)",
+                self.location
+            )
+        })
     }
 
     /// Returns an upper bound for the age of the oldest write that the object store lacks, or `None` if this node isn't
@@ -294,6 +307,8 @@ where
                     backoff = BACKOFF_MAX.min(backoff * 2);
                 }
                 Err(RoundError::Early) => due = now + interval.min(FIRST_ROUND_WAIT_MAX),
+                // The node is handing its leadership over.
+                Err(RoundError::Node(_)) if self.store.archive().is_stopping() => due = now + BACKOFF_MIN,
                 Err(failure) => {
                     self.record_failure(&failure);
                     self.report(&failure.to_string());
@@ -329,21 +344,28 @@ where
         let mut pace = Pace::new(&self.store, interval);
         loop {
             sleep(interval).await;
-            let newest = self.health().newest.clone();
-            if !pace.is_due() || newest.is_empty() || !self.store.is_leader() {
-                continue;
+            if pace.is_due() && self.store.is_leader() {
+                self.check_newest().await;
             }
-            match async { first_gone(&*self.bucket()?, &newest).await }.await {
-                // If a round has uploaded newer objects during the check, the missing object doesn't matter any more.
-                Ok(Some(gone)) if self.health().newest == newest => {
-                    self.health().newest.clear();
-                    self.health().has_lost_objects = true;
-                    self.report(&Self::removed_message(gone));
-                    self.store_changed.notify_one();
-                }
-                Ok(_) => {}
-                Err(error) => tracing::debug!("cannot check whether {newest:?} are still there: {error}"),
+        }
+    }
+
+    /// Has the newest objects uploaded again if one of them is gone.
+    pub(crate) async fn check_newest(&self) {
+        let newest = self.health().newest.clone();
+        if newest.is_empty() {
+            return;
+        }
+        match async { first_gone(&*self.bucket()?, &newest).await }.await {
+            // If a round has uploaded newer objects during the check, the missing object doesn't matter any more.
+            Ok(Some(gone)) if self.health().newest == newest => {
+                self.health().newest.clear();
+                self.health().has_lost_objects = true;
+                self.report(&Self::removed_message(gone));
+                self.store_changed.notify_one();
             }
+            Ok(_) => {}
+            Err(error) => tracing::debug!("cannot check whether {newest:?} are still there: {error}"),
         }
     }
 

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::history::{History, Writes};
-use super::stops::Stop;
 use rqlite_store::ids::{ClusterId, RunId, TimelineId};
 use rqlite_store::origin::Origin;
 use rqlite_store::points::{EntryId, Mark};
@@ -49,6 +48,16 @@ pub(crate) struct Source {
     /// What the object store has now.
     #[serde(skip)]
     pub found: Option<Found>,
+}
+
+/// What the last leader of a cluster has had when it stopped.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(crate) struct Stop {
+    /// The id of that node.
+    pub node: String,
+    /// The last write of a client, and the entry with which the last segment ends.
+    pub write: Option<Mark>,
+    pub end: EntryId,
 }
 
 /// Where the objects of a source are.

@@ -3,23 +3,11 @@
 //! A leader that stops records its last write *before* its last upload. Whatever ends that upload, the record then shows
 //! that the objects are incomplete, and no further request is needed to take that back.
 
-use serde::{Deserialize, Serialize};
-
 use super::changes::Leader;
 use super::history::Writes;
-use super::record::{Record, Status};
+use super::record::{Record, Status, Stop};
 use rqlite_store::ids::ClusterId;
-use rqlite_store::points::{EntryId, Mark};
-
-/// What the last leader of a cluster has had when it stopped.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(crate) struct Stop {
-    /// The id of that node.
-    pub node: String,
-    /// The last write of a client, and the entry with which the last segment ends.
-    pub write: Option<Mark>,
-    pub end: EntryId,
-}
+use rqlite_store::points::EntryId;
 
 impl Record {
     /// Notes that `leader` stops, and uploads its entries up to `end`. Returns whether that is new.

@@ -60,14 +60,7 @@ impl AutoBackups {
 
     /// Returns a message if the location has lost all backups of this cluster, and nobody has accepted that.
     pub fn lost_store(&self) -> Option<String> {
-        let view = self.age().and(self.recorder.view())?;
-        view.record.began_anew.contains(&view.leader.cluster).then(|| {
-            format!(
-                "all earlier backups have vanished from {}, and a new store has begun there. Check that its volume is mounted; \
-                 to go on with the new store, promote this cluster (.promote, or POST /auto-backup?promote)",
-                self.location
-            )
-        })
+        self.age().and(self.vanished())
     }
 
     /// Makes this cluster the one that recoveries take, unless this `is_dry_run`. Returns what the others have that it

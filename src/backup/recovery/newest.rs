@@ -137,10 +137,11 @@ impl Newest {
 
     /// Returns the refusal for [`Self::left_behind`], with the way to overrule it.
     pub(crate) fn refusal(&self) -> Option<RestoreError> {
+        const FLAGS: &str = "(for that, -backup STORE has to be written as -auto-backup STORE -auto-restore STORE)";
         let way = match (&self.origin.end, self.source) {
             _ if self.end.is_none() => "start with -auto-backup instead of -backup".into(),
-            (Some(end), RecoverySource::Archive) => format!("add -at {}/{}", end.timeline, end.index),
-            _ => "add -at backup".into(),
+            (Some(end), RecoverySource::Archive) => format!("add -at {}/{} {FLAGS}", end.timeline, end.index),
+            _ => format!("add -at backup {FLAGS}"),
         };
         Some(RestoreError::Undecided(format!("{}. To do without them, {way}", self.left_behind()?)))
     }

@@ -4,9 +4,9 @@ use std::path::Path;
 
 use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorageBuilder};
 
+use crate::availability::read_keys;
 use crate::http::describe;
 use crate::{Error, Http};
-use rqlite_base::world::disk::read_small;
 
 /// A longer value isn't shown as a path. A key file has more than 2,000 bytes.
 const PATH_BYTES_MAX: usize = 1024;
@@ -42,7 +42,7 @@ fn build(http: &Http, key: Option<&str>) -> Result<GcpCredentialProvider, Error>
 
 fn read_key(http: &Http, path: &Path) -> Result<String, Error> {
     let shown = path.display().to_string();
-    let why = match read_small(&*http.world().disk, path) {
+    let why = match read_keys(&*http.world().disk, path) {
         Ok(Some(content)) => return service_account(path, &content),
         _ if shown.len() > PATH_BYTES_MAX || shown.contains(['{', '\n']) => {
             "give the path of a file with Google's key, not the key itself".into()

@@ -65,8 +65,8 @@ pub async fn finish(api: &Api, deadline: Instant) -> Result<(), Error> {
 /// Adds to the message about writes that the log archive `lacks` where they are, and what to do.
 pub fn unarchived(config: &Config, lacks: &str) -> Error {
     Error::Unarchived(format!(
-        "{lacks}. They are on the disk of node {}, in {}. Keep that directory, and start the cluster again when the store \
-         is available; it then uploads them",
+        "{lacks}. They are on the disk of node {}, in {}. Keep that directory, and start the cluster again: \
+         it uploads them once it has a leader and its store",
         config.node_id,
         config.data_dir.display()
     ))

@@ -7,9 +7,9 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, ready};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::archiver::Archiver;
 use rqlite_cluster::Client;
@@ -23,6 +23,9 @@ const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 
 const ASK_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long the last leader waits for the object store to show what it has uploaded before.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// What a node knows that has writes which the archive may lack.
 #[derive(Clone, Copy, Debug, Default)]
 struct Facts {
@@ -31,9 +34,11 @@ struct Facts {
     is_voter: bool,
     follows_leader: bool,
     is_last_leader: bool,
-    /// Whether another node has said that it leads, and isn't stopping.
+    /// Whether another node has said that it leads, makes the archive, and isn't stopping.
     has_successor: bool,
     is_in_store: bool,
+    /// Whether another node leads that makes no archive, and the object store was asked since.
+    has_ended: bool,
     /// Whether no other node runs that could still upload them, and the object store was asked since.
     is_deserted: bool,
 }
@@ -50,6 +55,7 @@ fn decide(facts: Facts) -> Step {
     match facts {
         Facts { has_successor: true, .. } | Facts { is_in_store: true, .. } => Step::Leave,
         Facts { is_liable: false, follows_leader, is_voter, .. } if follows_leader || !is_voter => Step::Leave,
+        Facts { has_ended: true, .. } => Step::GiveUp,
         Facts { follows_leader: true, .. } => Step::Wait,
         Facts { is_last_leader: true, .. } => Step::Upload,
         Facts { is_deserted: true, .. } => Step::GiveUp,
@@ -60,7 +66,10 @@ fn decide(facts: Facts) -> Step {
 /// What the inquiries of a stop have found out so far.
 #[derive(Default)]
 struct Answers {
+    has_debt: AtomicBool,
     has_successor: AtomicBool,
+    leader_lacks_archive: AtomicBool,
+    has_ended: AtomicBool,
     is_deserted: AtomicBool,
     /// The end of this cluster's archive, or why it can't be read.
     stored: Mutex<Option<Result<EntryId, String>>>,
@@ -73,7 +82,11 @@ impl Archiver {
         let sealed = self.store.archive().seal();
         let answers = Answers::default();
         let inquiries = async {
-            tokio::join!(self.ask_for_successor(client, &answers), self.watch_store(&answers), self.announce_stop());
+            tokio::join!(
+                self.ask_for_successor(client, &answers),
+                self.watch_store(&answers),
+                self.announce_stop(&answers)
+            );
             std::future::pending().await
         };
         tokio::select! {
@@ -85,30 +98,62 @@ impl Archiver {
 
     async fn settle(&self, sealed: EntryId, answers: &Answers, deadline: Instant) -> Result<(), String> {
         let archive = self.store.archive();
-        let mut has_logged = false;
-        while let Some(debt) = archive.debt(sealed).await.or_else(|| self.debt_of_gap(sealed)) {
+        let unsent = move || async move { archive.debt(sealed).await.or_else(|| self.debt_of_gap(sealed)) };
+        self.pay(unsent, answers, deadline).await?;
+        let last = archive.last_change_id().min(sealed);
+        if !archive.is_last_leader() || answers.has_successor.load(Ordering::Relaxed) || last.index == 0 {
+            return Ok(());
+        }
+        // What was uploaded may have gone to a volume that isn't mounted any more, or was removed since.
+        if timeout(CONFIRM_TIMEOUT, self.has_lost(last)).await == Ok(true) {
+            let debt = Debt { last, text: "writes that it has had before".into(), is_certain: true };
+            self.pay(|| ready(self.health().newest.is_empty().then(|| debt.clone())), answers, deadline).await?;
+        }
+        self.vanished().map_or(Ok(()), |why| Err(format!("the log archive may lack writes: {why}")))
+    }
+
+    /// Whether the object store answers, and lacks the end of the archive, which should have the entry `last`.
+    async fn has_lost(&self, last: EntryId) -> bool {
+        self.check_newest().await;
+        let is_unconfirmed = self.health().newest.is_empty();
+        let has_lost_objects = self.health().has_lost_objects;
+        has_lost_objects || is_unconfirmed && self.stored_end().await.is_ok_and(|end| end < last)
+    }
+
+    /// Waits until there is no `debt`, or this node may leave it to others.
+    async fn pay<F: Future<Output = Option<Debt>>>(
+        &self,
+        debt: impl Fn() -> F,
+        answers: &Answers,
+        deadline: Instant,
+    ) -> Result<(), String> {
+        let archive = self.store.archive();
+        let mut woken: Option<Instant> = None;
+        while let Some(debt) = debt().await {
+            answers.has_debt.store(true, Ordering::Relaxed);
             let stored = answers.stored.lock().clone();
-            let step = decide(Facts {
+            let facts = Facts {
                 is_liable: archive.has_led() || !debt.is_certain && self.store.leadership().is_voter(),
                 is_voter: self.store.leadership().is_voter(),
                 follows_leader: self.store.leader().is_some_and(|leader| leader.id != self.store.id()),
                 is_last_leader: archive.is_last_leader(),
                 has_successor: answers.has_successor.load(Ordering::Relaxed),
                 is_in_store: matches!(stored, Some(Ok(end)) if end >= debt.last),
+                has_ended: answers.has_ended.load(Ordering::Relaxed),
                 is_deserted: answers.is_deserted.load(Ordering::Relaxed),
-            });
-            match step {
+            };
+            match decide(facts) {
                 Step::Leave => break,
-                _ if step == Step::GiveUp || Instant::now() >= deadline => {
-                    return Err(self.describe_debt(&debt, step, stored.and_then(Result::err)));
+                step if step == Step::GiveUp || Instant::now() >= deadline => {
+                    return Err(self.describe_debt(&debt, facts, stored.and_then(Result::err)));
                 }
-                Step::Upload => {
-                    if !std::mem::replace(&mut has_logged, true) {
+                Step::Upload if woken.is_none_or(|at| at.elapsed() >= LOOK_INTERVAL) => {
+                    if woken.replace(Instant::now()).is_none() {
                         tracing::info!("uploading {} to the log archive before the stop", debt.text);
                     }
                     archive.finish_alone().await;
                 }
-                Step::Wait | Step::GiveUp => {}
+                Step::Upload | Step::Wait | Step::GiveUp => {}
             }
             sleep(POLL_INTERVAL).await;
         }
@@ -121,14 +166,15 @@ impl Archiver {
         Some(Debt { last, text: format!("a base backup after its gap ({gap})"), is_certain: true })
     }
 
-    fn describe_debt(&self, debt: &Debt, step: Step, unread: Option<String>) -> String {
+    fn describe_debt(&self, debt: &Debt, facts: Facts, unread: Option<String>) -> String {
         let Debt { text, is_certain, .. } = debt;
         let lacks = if *is_certain && unread.is_none() { "lacks" } else { "may lack" };
-        let why = match (step, unread) {
+        let why = match (decide(facts), unread) {
             (_, Some(unread)) => format!("the store can't be read: {unread}"),
             (Step::Upload, _) => {
                 self.health().error.clone().map_or("the store hasn't taken them in time".into(), |error| error.text)
             }
+            _ if facts.has_ended => "the new leader makes no log archive; give -backup to all nodes".into(),
             _ => "no leader has uploaded them".into(),
         };
         format!("the log archive {lacks} {text}: {why}")
@@ -142,10 +188,15 @@ impl Archiver {
 
     async fn ask_for_successor(&self, client: &Client, answers: &Answers) {
         let ask = async |address: String| {
-            while !client.leads_on(&address, ASK_TIMEOUT).await {
-                sleep(ASK_INTERVAL).await;
+            loop {
+                match client.describe_if_leader(&address, ASK_TIMEOUT).await {
+                    Some(leader) if leader.lacks_archive => {
+                        return answers.leader_lacks_archive.store(true, Ordering::Relaxed);
+                    }
+                    Some(leader) if !leader.is_stopping => return answers.has_successor.store(true, Ordering::Relaxed),
+                    _ => sleep(ASK_INTERVAL).await,
+                }
             }
-            answers.has_successor.store(true, Ordering::Relaxed);
         };
         join_all(self.other_voters().into_iter().map(ask)).await;
     }
@@ -155,10 +206,12 @@ impl Archiver {
         let peers = self.store.members().client();
         loop {
             if !self.store.archive().is_last_leader() || self.recorder.is_superseded() {
+                let has_ended = answers.leader_lacks_archive.load(Ordering::Relaxed);
                 let voters = self.other_voters();
                 let hellos = join_all(voters.iter().map(|address| peers.probe(address))).await;
                 let stored = self.stored_end().await;
                 *answers.stored.lock() = Some(stored);
+                answers.has_ended.store(has_ended, Ordering::Relaxed);
                 // A sole voter is about to elect itself.
                 let is_deserted = !voters.is_empty() && hellos.iter().all(Option::is_none);
                 answers.is_deserted.store(is_deserted, Ordering::Relaxed);
@@ -175,10 +228,14 @@ impl Archiver {
     }
 
     /// Once this node makes the last upload, says so in the record.
-    async fn announce_stop(&self) {
+    async fn announce_stop(&self, answers: &Answers) {
         let archive = self.store.archive();
-        while !(archive.is_last_leader() && archive.may_upload() && self.record_stop().await.is_ok()) {
-            sleep(ASK_INTERVAL).await;
+        loop {
+            let is_due = answers.has_debt.load(Ordering::Relaxed) && archive.is_last_leader() && archive.may_upload();
+            if is_due && self.record_stop().await.is_ok() {
+                return;
+            }
+            sleep(if is_due { LOOK_INTERVAL } else { POLL_INTERVAL }).await;
         }
     }
 }
@@ -199,6 +256,8 @@ mod tests {
             (former, Step::Wait),
             (Facts { is_last_leader: true, ..former }, Step::Wait),
             (Facts { has_successor: true, ..former }, Step::Leave),
+            (Facts { has_ended: true, ..former }, Step::GiveUp),
+            (Facts { has_ended: true, ..follower }, Step::Leave),
             (Facts { is_deserted: true, ..last }, Step::Upload),
             (Facts { is_voter: false, ..last }, Step::Upload),
             (Facts { is_in_store: true, ..last }, Step::Leave),
