@@ -9,7 +9,7 @@ use rqlite::world::Disk;
 use serde_json::json;
 use tokio::time::sleep;
 
-use crate::script::{self, NAME, Node, Scene};
+use crate::script::{self, NAME, Node, Scene, page};
 use crate::standby::{back_up, promote, wait_for_problem};
 
 const SEEDS: &str = "0..1";
@@ -90,7 +90,7 @@ fn health_tells_of_a_store_that_hangs_before_the_retries_have_ended() {
         scene.decide(|_, _| Some(Outcome::Never));
         node.write().await;
         sleep(Duration::from_secs(40)).await;
-        let health = node.status("health").await.to_string();
+        let health = page(&mut node.client, "/status?key=health").await.unwrap().to_string();
         assert!(health.contains("archive_fails") && health.contains("the store is unavailable"), "{health}");
     });
 }

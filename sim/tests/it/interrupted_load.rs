@@ -6,9 +6,7 @@ use std::time::Duration;
 use sim::plan::conditions::Conditions;
 use tokio::time::sleep;
 
-use crate::script::{
-    self, CALL_TIMEOUT, Pair, VOTER, execute, expect_success, hand_over, leader_id, retry_get, retry_post, rows,
-};
+use crate::script::{self, CALL_TIMEOUT, Pair, VOTER, execute, expect_success, hand_over, retry_get, retry_post, rows};
 
 const SHORT_TIMEOUT: Duration = Duration::from_secs(5);
 const TEXT: &str = "CREATE TABLE IF NOT EXISTS t(id);";
@@ -21,10 +19,8 @@ fn a_load_that_begins_late_is_ended() {
     script::pair(VOTER, async |Pair { mut leader, mut follower, disk }| {
         retry_post(&mut leader, "/db/load", TEXT).await;
         retry_get(&mut follower, "/readyz").await;
-        // Either node may have become the leader.
-        if leader_id(&mut leader).await == VOTER {
-            std::mem::swap(&mut leader, &mut follower);
-        }
+        // Either node may have become the leader, but the disk that gets slow must be the follower's.
+        hand_over(&mut leader, "n1").await;
         turmoil::partition("n1", VOTER);
         let given_up = leader.post("/db/load?timeout=1s", TEXT, SHORT_TIMEOUT).await;
         assert_ne!(given_up.expect("the node answers").status, 200);
