@@ -26,8 +26,8 @@ pub async fn answered<T, E: From<Error>>(request: impl Future<Output = Result<T,
     timeout(ANSWER_TIMEOUT, request).await.unwrap_or_else(|_| Err(silent(ANSWER_TIMEOUT).into()))
 }
 
-/// Reads a file with keys or credentials, which may be on a file server too. A worker of tokio first hands its other tasks
-/// to another thread.
+/// Reads a file with keys, which may be on a file server too. A worker of tokio first hands its other tasks over.
+#[expect(clippy::disallowed_methods, reason = "the callers can't wait for a lane; the simulation has no workers")]
 pub(crate) fn read_keys(disk: &dyn Disk, path: &Path) -> io::Result<Option<Vec<u8>>> {
     let has_workers = Handle::try_current().is_ok_and(|runtime| runtime.runtime_flavor() == RuntimeFlavor::MultiThread);
     if has_workers { tokio::task::block_in_place(|| read_small(disk, path)) } else { read_small(disk, path) }
@@ -127,6 +127,7 @@ mod tests {
 
     /// Opening a named pipe blocks until it has a writer, who is here a task of the same, single worker.
     #[test]
+    #[allow(clippy::disallowed_methods)]
     fn a_file_of_keys_that_hangs_holds_up_no_other_task() {
         let directory = tempfile::tempdir().unwrap();
         let pipe = directory.path().join("pipe");
