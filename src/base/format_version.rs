@@ -43,8 +43,8 @@ mod tests {
     fn each_format_version_has_a_release() {
         assert_eq!(release(0), "0.1.0");
         assert_eq!(release(FIRST), "0.1.0");
-        let (released, new) = RELEASES.split_at(8);
-        assert_eq!(released.last(), Some(&"0.4.0"));
+        let (released, new) = RELEASES.split_at(9);
+        assert_eq!(released.last(), Some(&"0.5.0"));
         let upcoming = env!("CARGO_PKG_VERSION");
         assert!(new.iter().all(|release| *release == upcoming), "a new format version belongs to the upcoming release");
     }

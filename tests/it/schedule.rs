@@ -74,7 +74,8 @@ fn the_loss_of_uploaded_writes_is_known_after_a_restart_until_they_are_replaced(
     std::os::unix::fs::symlink("nowhere", &archive).unwrap();
     node.signal(libc::SIGCONT);
     node.wait_until(|node| node.status("store")["duties"]["loss_report"].is_object());
-    node.stop();
+    // An orderly stop would wait for the store, and then fail.
+    node.kill();
     node.start();
     assert!(!is_safe(&node));
     fs::remove_file(archive).unwrap();
