@@ -141,10 +141,7 @@ async fn an_encrypted_object_is_not_damaged_because_a_read_fails() {
             assert_eq!(found, Ok(true));
             break;
         }
-        assert!(
-            matches!(found, Err(objects::Error::Failed(_) | objects::Error::Unavailable(_))),
-            "read {after} fails: {found:?}"
-        );
+        assert!(matches!(found, Err(objects::Error::Failed(_))), "read {after} fails: {found:?}");
     }
 
     assert!(disk.flip_bit(&Path::new(DIRECTORY).join(NAME), 8 * 400_000));
