@@ -185,7 +185,7 @@ start from a backup <small>(docs/guide/disaster-recovery.md#start-a-new-cluster-
 <p>The node makes full backups only. Add <code>&quot;history&quot;: {&quot;keep&quot;: &quot;7d&quot;}</code> to its file of backup settings for
 point-in-time recovery <small>(docs/guide/point-in-time-recovery.md)</small>. That needs no restart.</p>
 <h3 id="help-backups-fail" tabindex="-1">Backups fail</h3>
-<p>The message has the store&#39;s error, such as expired credentials or a missing bucket. <code>rqlited -auto-backup-test STORE</code> tries the settings step
+<p>The message has the store&#39;s error, such as expired credentials, or a missing bucket or directory. <code>rqlited -auto-backup-test STORE</code> tries the settings step
 by step. The node reads a changed file by itself, and tries again. If the message has no error, the full backup is more than an hour late,
 or the log archive more than ten minutes. Either the upload is too slow, or the node refuses to upload a
 <a href="#/help/the-database-file-is-damaged">damaged file</a>.</p>
@@ -216,7 +216,7 @@ settings if something else cleans up. An object lock refuses deletions until it 
 cluster, or ask. If this one is production, promote it <small>(docs/guide/disaster-recovery.md#promote-a-cluster)</small>. Otherwise stop it, or run it without
 <code>-backup</code> and <code>-auto-backup</code>, and promote production.</p>
 <h3 id="help-the-store-has-vanished" tabindex="-1">The store has vanished</h3>
-<p>This cluster has had backups in this location, and all of them are gone: a volume isn&#39;t mounted, or somebody has emptied the bucket. The leader
+<p>This cluster has had backups in this location, and all of them are gone: the directory is an empty mount point, or somebody has emptied the bucket. The leader
 has begun a new store there, which may lie on the node&#39;s own disk. Mount the volume, and the problem ends. If the old backups are gone for good,
 promote <small>(docs/guide/disaster-recovery.md#promote-a-cluster)</small> the cluster to accept the new store.</p>
 <h3 id="help-the-log-archive-has-a-gap" tabindex="-1">The log archive has a gap</h3>
@@ -319,6 +319,10 @@ backups share the <code>bandwidth</code>. The leader keeps trying, and the probl
 <tr>
 <td><code>it has lost entries that it had acknowledged</code></td>
 <td>That node&#39;s disk was replaced by an older copy. Remove the node, then let it join with an empty directory</td>
+</tr>
+<tr>
+<td><code>the log archive lacks ...</code>, after a stop</td>
+<td>Keep the data directory. When the store is available, start the cluster again, which uploads the rest <small>(docs/reference/clusters.md#steps-of-a-shutdown)</small></td>
 </tr>
 <tr>
 <td><code>node stopped: </code> and a disk error</td>
