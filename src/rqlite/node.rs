@@ -6,6 +6,7 @@ mod backups;
 mod directory;
 mod ignored_flags;
 mod inputs;
+mod shutdown;
 mod standby;
 mod summary;
 
@@ -15,14 +16,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
-use futures::future::{OptionFuture, select};
+use futures::future::select;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SetOnce, oneshot, watch};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
 pub use directory::{rebuild_options, takeover_node};
 use inputs::Inputs;
 pub use inputs::{check_inputs, check_ports};
+use shutdown::{ARCHIVE_TIMEOUT, HttpPort, SHUTDOWN_TIMEOUT, canceled, only_read};
 
 use crate::auth::{Auth, Credentials};
 use crate::backup::Inheritance;
@@ -59,17 +61,6 @@ use crate::world::{World, spawn};
 /// Minimum disk space, in bytes, for the old pages that long reads and transactions still need. On a large disk, the
 /// limit is a quarter of the free space instead, because the whole database can change during a read.
 const KEPT_BYTES: u64 = 1 << 30;
-
-/// How long a graceful shutdown may take. Only the log archive, the last checkpoint and a removal from the cluster get
-/// more time.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
-
-/// How long after the signal a node gives up on the last upload to the log archive. The program ends by force after 50
-/// seconds, and the files in `packaging` allow a minute.
-const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(45);
-
-/// How long a shutdown waits for requests that other nodes have forwarded, such as a backup that is being sent.
-const FORWARDED_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a member that is to leave its cluster waits for the answer to its own request to join.
 const JOIN_ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -237,7 +228,6 @@ async fn run_with(
         health,
         open: SetOnce::new(),
     });
-    // Dropping `http_open` closes the port for clients.
     let (http_open, http_closed) = oneshot::channel::<()>();
     let serving = spawn(serve(
         listener,
@@ -246,6 +236,8 @@ async fn run_with(
         config.http_tls.is_some(),
         Box::pin(http_closed.map(drop)),
     ));
+    // Serving ends in bounded time. The result could only report a panic, and a panic ends the process.
+    let port = HttpPort { open: http_open, serving: Box::pin(serving.map(drop)) };
 
     // Report the start to the service manager as soon as HTTP is served. Opening the store may take long or wait for
     // other nodes, and a rolling restart shouldn't have to wait for that.
@@ -290,10 +282,9 @@ async fn run_with(
             return if may_owe_writes { Err(backups::unarchived(&config, unknown)) } else { Ok(()) };
         }
     };
-    let Open { queue, cluster: client, .. } = api.open.get().expect("the store is open");
+    let Open { cluster: client, .. } = api.open.get().expect("the store is open");
     if may_owe_writes && *stop.borrow() {
-        drop(http_open);
-        let archived = close_early(&api, serving, archive_deadline.await).await;
+        let archived = shutdown::early(&api, port, archive_deadline.await).await;
         return archived.and(cluster::leave::without_store(&config.node_id, config.leave).map_err(Error::from));
     }
     let mut announce = Some(announce);
@@ -305,10 +296,9 @@ async fn run_with(
         tracing::info!("{access}");
         tokio::select! {
             biased;
-            why = store.failed() => return only_read(&store, client, &config, &api, stop_requested(stop), why).await,
+            why = store.failed() => return only_read(&api, &config, stop_requested(stop), why).await,
             () = stop_requested(stop.clone()) => {
-                drop(http_open);
-                let _ = serving.await;
+                port.close().await;
                 store.close().await;
                 return Ok(());
             }
@@ -332,14 +322,13 @@ async fn run_with(
         formed = &mut forming => formed,
         why = store.failed() => {
             drop(forming);
-            return only_read(&store, client, &config, &api, stop_requested(stop), why).await;
+            return only_read(&api, &config, stop_requested(stop), why).await;
         }
         () = stop_requested(stop.clone()) => {
             let has_found_leader = store.is_leader() || store.leadership().last_contact().is_some();
             if !has_found_leader || !store.leadership().is_member() {
                 drop(forming);
-                drop(http_open);
-                return close_early(&api, serving, archive_deadline.await).await.and(Err(canceled(&config)));
+                return shutdown::early(&api, port, archive_deadline.await).await.and(Err(canceled(&config)));
             }
             // A restarted member serves clients, and may even lead, before its request to join is answered. It
             // therefore stops like any other member. A removal has to wait for that answer, though, because a request
@@ -371,110 +360,19 @@ async fn run_with(
     };
     tokio::select! {
         biased;
-        why = store.failed() => return only_read(&store, client, &config, &api, stop_requested(stop), why).await,
+        why = store.failed() => return only_read(&api, &config, stop_requested(stop), why).await,
         () = stop_requested(stop.clone()) => {}
         why = without_backup => {
             store.close().await;
             return Err(Error::Restore(why));
         }
     }
-    let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
-    store.archive().begin_stop();
-    let restriction = store.members().finish_open_work().await;
-    tracing::info!("closing HTTP service on {}", api.bound);
-    drop(http_open);
-    // Serving ends in bounded time. The result could only report a panic, and a panic ends the process.
-    let serving = serving.map(drop).shared();
-    // A leader that will transfer leadership doesn't wait for its running requests here, because they may be waiting
-    // for its successor.
-    let restriction = Some(restriction).filter(|_| config.leave.hands_over(&store));
-    if restriction.is_none() {
-        serving.clone().await;
-    }
-    queue.close().await;
-    // A successor writes the heartbeat anew, so it is released first. A single node releases it only when the store has
-    // everything, because a standby may then be promoted at once.
-    let has_others = store.members().list().len() > 1;
-    if let Some(backups) = api.backups().filter(|_| has_others) {
-        backups.release_name().await;
-    }
-    store.archive().flush_briefly().await;
-    let left = cluster::leave::leave(&store, client, config.leave, deadline).await;
-    let has_successor = restriction.is_some() && store.leader().is_some_and(|leader| leader.id != store.id());
-    drop(restriction);
-    closing.send_replace(true);
-    let forwarded = timeout(FORWARDED_TIMEOUT, closing.closed());
-    let dispensable = OptionFuture::from(has_successor.then(|| cluster::leave::wait_until_dispensable(&store, client)));
-    let _ = timeout_at(deadline, async { tokio::join!(serving, forwarded, dispensable) }).await;
-    let archived = backups::finish(&api, archive_deadline.await).await;
-    if let Some(backups) = api.backups().filter(|_| archived.is_ok()) {
-        backups.release_name().await;
-    }
-    store.close_by(deadline).await;
-    archived.and(left.map_err(Error::from))?;
+    shutdown::as_member(&api, &config, port, closing, archive_deadline.await).await?;
     if let Some(reporter) = reporter {
         reporter.finish().await;
     }
     drop(directory);
     if is_join_unanswered { Err(canceled(&config)) } else { Ok(()) }
-}
-
-/// Stops a node that hasn't found its cluster yet, and whose HTTP port is closed.
-async fn close_early(api: &Api, serving: impl Future, archive_deadline: Instant) -> Result<(), Error> {
-    let Open { store, queue, .. } = api.open.get().expect("the store is open");
-    store.archive().begin_stop();
-    // Even without a leader, the node may have accepted requests from clients. Let those finish.
-    serving.await;
-    queue.close().await;
-    let archived = backups::finish(api, archive_deadline).await;
-    store.close().await;
-    archived
-}
-
-/// Returns the error of a node that stops without knowing whether it has joined a cluster. Also logs a warning if the
-/// node was meant to leave.
-fn canceled(config: &Config) -> Error {
-    if config.leave.remove {
-        cluster::leave::warn_of_membership(&config.node_id);
-    }
-    Error::Canceled(cluster::form::canceled(&config.cluster))
-}
-
-/// Ends a node that can't continue. If the disk is full, the node first serves reads until there is space again, or
-/// until it is asked to stop.
-async fn only_read(
-    store: &Store,
-    client: &cluster::Client,
-    config: &Config,
-    api: &Api,
-    stop_requested: impl Future<Output = ()>,
-    why: String,
-) -> Result<(), Error> {
-    if store.damage().needs_restart() {
-        return Err(Error::Restart(why));
-    }
-    let Some(shortage) = store.free_space().disk_shortage() else { return Err(Error::Fatal(why)) };
-    let text =
-        format!("disk full: {} takes no more data ({shortage}), and {why}; free some space", config.data_dir.display());
-    tracing::error!("{text}; the node answers only reads until then, and goes on by itself");
-    store.enter_read_only_mode().await;
-    api.not_ready_reason.set(Some(text));
-    let freed = async {
-        while store.free_space().disk_shortage().is_some() {
-            sleep(directory::SPACE_CHECK_INTERVAL).await;
-        }
-    };
-    tokio::select! {
-        biased;
-        () = stop_requested => {}
-        () = freed => return Err(Error::DiskFull("the disk has space again".into())),
-    }
-    // This node's Raft has stopped, so there is no leadership to hand over. The other nodes can still remove it.
-    let options = cluster::leave::Options { step_down: false, ..config.leave };
-    let signalled = Instant::now();
-    store.archive().begin_stop();
-    let left = cluster::leave::leave(store, client, options, signalled + SHUTDOWN_TIMEOUT).await;
-    backups::finish(api, signalled + ARCHIVE_TIMEOUT).await.and(left.map_err(Error::from))
 }
 
 /// Waits for disk space, for about a minute at most, if this node's process has ended on a full disk at least twice in
