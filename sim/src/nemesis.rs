@@ -10,6 +10,7 @@ mod numbered;
 
 use std::time::Duration;
 
+use crate::checks::invariants::stops::Hindrances;
 use crate::cluster::machine::Machine;
 use crate::cluster::operator::give_peers;
 use crate::cluster::shared::{Phase, Shared};
@@ -57,6 +58,9 @@ struct Mistake {
 /// removed join again. It is this long because a node that was just asked to stop may take ten seconds to do so, if one
 /// of its clients doesn't read its response.
 const CALM: Duration = Duration::from_secs(15);
+
+/// No step of the simulation is longer than this.
+const STEP_MAX: Duration = Duration::from_millis(100);
 
 impl Nemesis {
     /// A nemesis for `machines`, with the faults in `options`. `spare` is the machine on which copies of nodes are
@@ -130,7 +134,23 @@ impl Nemesis {
         kept_down.for_each(|nemesis| nemesis.put_down(sim, now, End::Kill));
         self.machines.iter_mut().for_each(|nemesis| nemesis.step(sim, now, is_active));
         self.network.step(sim, now, is_active);
+        self.note_hindrances(now);
         None
+    }
+
+    /// Tells each stopping machine what is in its way.
+    fn note_hindrances(&self, now: Duration) {
+        for own in self.machines.iter().filter(|nemesis| nemesis.machine.is_stopping()) {
+            let name = own.machine.name();
+            let mut others = self.machines.iter().filter(|nemesis| nemesis.machine.name() != name);
+            let is_directed = self.director.is_some() || self.mistake.as_ref().is_some_and(|it| it.has_begun);
+            let has_fault = own.has_fault() || is_directed || self.network.has_fault();
+            let lacks_other = others.any(|other| other.has_fault() || other.machine.is_stopping());
+            let history = self.shared.history();
+            let is_alone = history.members.committed().iter().all(|id| id == name || id.starts_with('r'));
+            let of_upload = own.has_fault() || now.saturating_sub(STEP_MAX) <= history.store_fails_until;
+            own.machine.hinder(Hindrances { of_successor: has_fault || lacks_other || is_alone, of_upload });
+        }
     }
 
     /// Makes the operator's mistake when it is due.

@@ -67,6 +67,8 @@ pub struct History {
     /// The last time that a leader finished reading what others have put into the object store: the end of the log
     /// archive, or a changed record. It can't append to the archive before that.
     pub store_read: Duration,
+    /// Until when the last fault of the object store lasts.
+    pub store_fails_until: Duration,
     violation: Option<String>,
     /// For the index of each boot (`/boot`), the name of the node that was booted.
     pub booted: BTreeMap<Index, String>,

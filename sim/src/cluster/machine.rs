@@ -73,6 +73,8 @@ struct ProcessState {
     is_disturbed: bool,
     /// Asks the process to stop.
     stop: Option<watch::Sender<bool>>,
+    /// What has been in the way since then.
+    hindrances: stops::Hindrances,
     /// The peer addresses that the process was started with.
     hosts: String,
     /// Whether the disk is to be replaced by an empty one before the next process begins.
@@ -237,8 +239,10 @@ impl Machine {
             // The node was asked to stop, and reports that it couldn't leave the cluster, for example because it found
             // no leader. That counts as a normal stop.
             Err(rqlite::node::Error::Leave(_)) => Ok(()),
-            // Faults may keep a stopping node from the object store, or from its successor.
-            Err(rqlite::node::Error::Unarchived(_)) if self.shared.phase() < Phase::Healed => Ok(()),
+            Err(rqlite::node::Error::Unarchived(reason)) if self.hindrances().explain(&reason) => {
+                self.shared.trace.line(format_args!("{} stop is hindered: {reason}", self.name));
+                Ok(())
+            }
             result => result.map_err(|error| error.to_string()),
         });
         std::future::pending().await
@@ -381,6 +385,17 @@ impl Machine {
         self.state().stop.as_ref().is_some_and(|stop| *stop.borrow())
     }
 
+    /// Records what is in the way of the process's stop `now`.
+    pub fn hinder(&self, now: stops::Hindrances) {
+        let so_far = &mut self.state().hindrances;
+        so_far.of_successor |= now.of_successor;
+        so_far.of_upload |= now.of_upload;
+    }
+
+    fn hindrances(&self) -> stops::Hindrances {
+        if self.shared.phase() < Phase::Healed { self.state().hindrances } else { stops::Hindrances::default() }
+    }
+
     /// Restarts the process with the current peer addresses if its peers moved before it could join them, for the first
     /// time or after its removal. Only an operator can tell it where they are now.
     pub fn correct_addresses(&self) {
@@ -479,6 +494,7 @@ impl Machine {
         }
         state.has_ended = false;
         state.exit = None;
+        state.hindrances = stops::Hindrances::default();
         state.lease = None;
         state.given_up = 0;
         state.log = Default::default();

@@ -194,6 +194,11 @@ impl Faults for StoreFaults {
         if what == "HeadObject" && [NAME, HEARTBEAT].contains(&key) {
             self.heads.lock().push((UNIX_EPOCH + clock::EPOCH + clock::elapsed(), key.into(), fate));
         }
+        match fate {
+            Outcome::Done => {}
+            Outcome::Never => note_fault(&shared, REQUEST_TIMEOUT),
+            _ => note_fault(&shared, Duration::ZERO),
+        }
         let reached = match fate {
             Outcome::Refused(_) => Event::ObjectStoreRefused,
             Outcome::ReplyLost => Event::ObjectStoreAnswerLost,
@@ -356,6 +361,7 @@ impl Store {
             shared.trace.line(format_args!("{HOST} loses {name}"));
             shared.history().reached.note(Event::BaseBackupPagesLost);
             self.lost.lock().push(name.clone());
+            note_fault(shared, Duration::MAX);
         }
     }
 
@@ -373,7 +379,9 @@ impl Store {
                 self.has_been_full.store(true, Ordering::Relaxed);
                 shared.trace.line(format_args!("{HOST} is full"));
                 shared.history().reached.note(Event::ObjectStoreFull);
-                tokio::time::sleep(Duration::from_millis(random.between(2_000, 15_000))).await;
+                let time = Duration::from_millis(random.between(2_000, 15_000));
+                note_fault(shared, time);
+                tokio::time::sleep(time).await;
                 self.objects.set_quota(None);
             }
             std::future::pending::<()>().await
@@ -426,6 +434,12 @@ impl Store {
     pub fn archive_interval(&self) -> Option<Duration> {
         self.storage.archive_ms.map(Duration::from_millis)
     }
+}
+
+/// Records a fault that begins now, and lasts for `time`.
+fn note_fault(shared: &Shared, time: Duration) {
+    let until = &mut shared.history().store_fails_until;
+    *until = clock::elapsed().saturating_add(time).max(*until);
 }
 
 /// Whether `text`, such as the name of an object in the log archive, contains the id of the cluster that `shared`

@@ -171,6 +171,11 @@ impl MachineNemesis {
         }
     }
 
+    /// Whether the machine is down, or has another fault now.
+    pub fn has_fault(&self) -> bool {
+        !matches!(self.state, FaultState::Calm(_) | FaultState::Disturbed(Fault::Stop, _))
+    }
+
     /// Whether the machine is down, or has been at any time since `then`.
     pub fn has_been_down_since(&self, then: Duration) -> bool {
         matches!(self.state, FaultState::Down(_)) || self.went_down.is_some_and(|down| down >= then)

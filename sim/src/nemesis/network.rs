@@ -122,6 +122,10 @@ impl NetworkNemesis {
         }
     }
 
+    pub fn has_fault(&self) -> bool {
+        self.present.is_some()
+    }
+
     /// Ends the present fault.
     pub fn heal(&mut self, sim: &mut turmoil::Sim<'_>) {
         self.shared.network.end_delays();

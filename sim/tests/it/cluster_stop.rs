@@ -229,3 +229,26 @@ fn a_leader_does_not_leave_its_writes_to_a_successor_without_backups() {
         assert!(error.contains("the new leader makes no log archive"), "{error}");
     });
 }
+
+/// The leader has nothing left to upload, as far as it knows.
+#[test]
+fn the_last_leader_notices_that_the_archive_is_gone() {
+    for takes_uploads in [true, false] {
+        script::with_store("0..1", async move |scene: Scene| {
+            let mut nodes = start(&scene).await;
+            back_up(&mut nodes[0], "").await;
+            join_all(nodes[1..].iter().map(Node::stop)).await;
+            for (_, key) in scene.objects.names().iter().filter(|(_, key)| key.contains(".history/")) {
+                scene.objects.erase(BUCKET, key);
+            }
+            treat_uploads(&scene, "", if takes_uploads { Outcome::Done } else { Outcome::Refused(503) });
+            let exit = nodes[0].exit().await;
+            if takes_uploads {
+                assert_eq!(exit, Ok(()));
+                assert_eq!(newest(&scene).await, nodes[0].rows);
+            } else {
+                assert!(exit.as_ref().is_err_and(|error| error.contains("the log archive lacks")), "{exit:?}");
+            }
+        });
+    }
+}

@@ -12,6 +12,25 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
 
 const LEFT_OUT: &str = "leaves it out, so there could be two clusters";
 
+/// What was in the way at some moment between a node's signal and its end.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Hindrances {
+    /// There was no other voter, or a fault of any machine or of the network.
+    pub of_successor: bool,
+    /// There was a fault of the object store, or of the node's own machine.
+    pub of_upload: bool,
+}
+
+impl Hindrances {
+    /// Whether the node may end with the `reason` that the log archive lacks writes. It needs either a successor or the
+    /// object store, and only the last leader uploads.
+    ///
+    /// Source: `docs/reference/clusters.md#steps-of-a-shutdown`.
+    pub fn explain(self, reason: &str) -> bool {
+        self.of_successor && (self.of_upload || reason.contains("no leader has uploaded them"))
+    }
+}
+
 /// Checks a node that stopped or failed to start, and reported `reason`. `is_disturbed` says whether disk faults were
 /// injected since its process began.
 pub fn check(reason: &str, is_disturbed: bool) -> Result<(), String> {
@@ -83,6 +102,16 @@ mod tests {
                 .is_ok()
         );
         assert!(check_refused_recovery("node id n1 is in use at x1:4002").is_err());
+    }
+
+    #[test]
+    fn a_stop_may_leave_writes_behind_only_for_a_reason_that_is_true() {
+        let reasons = ["no leader has uploaded them", "the store hasn't taken them in time"];
+        let explained = |of_successor, of_upload| reasons.map(|it| Hindrances { of_successor, of_upload }.explain(it));
+        assert_eq!(explained(false, false), [false, false]);
+        assert_eq!(explained(false, true), [false, false]);
+        assert_eq!(explained(true, false), [true, false]);
+        assert_eq!(explained(true, true), [true, true]);
     }
 
     #[test]
