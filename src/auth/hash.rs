@@ -29,8 +29,12 @@ impl Hash {
         is_bcrypt.then(|| text.parse::<bcrypt::HashParts>().map(|_| hash).map_err(Error::Bcrypt))
     }
 
-    /// Whether this is the hash of `password`.
+    /// Whether this is the hash of `password`. An empty password is never right, although other programs hash it.
     pub(crate) fn matches(&self, password: &str) -> bool {
+        // For bcrypt, a password of zero bytes equals the empty one.
+        if password.bytes().all(|byte| byte == 0) {
+            return false;
+        }
         match PasswordHash::new(&self.0) {
             Ok(hash) => Argon2::default().verify_password(password.as_bytes(), &hash).is_ok(),
             Err(_) => bcrypt::verify(password, &self.0).unwrap_or(false),
@@ -62,6 +66,14 @@ mod tests {
         #[track_caller]
         fn check(text: &str, is_valid: Option<bool>) {
             assert_eq!(Hash::parse(text).map(|hash| hash.is_ok()), is_valid, "{text}");
+        }
+    }
+
+    #[test]
+    fn the_hash_of_an_empty_password_lets_nobody_in() {
+        for text in [hash("", &*os::world().entropy), bcrypt::hash("", 4).unwrap()] {
+            let hash = Hash::parse(&text).unwrap().unwrap();
+            assert!(!hash.matches("") && !hash.matches("\0"), "{text}");
         }
     }
 

@@ -50,6 +50,13 @@ pub enum Error {
     Read(#[from] ReadError),
     #[error(transparent)]
     Json(#[from] ConfigError),
+    #[error("entry {0} has no \"username\"; give it one, or remove the entry")]
+    NoName(usize),
+    #[error(
+        "user {0:?} has no password, so everybody could log in as this user; set its \"password\", or give its \
+         permissions to the user \"*\" if they are meant for everybody"
+    )]
+    NoPassword(String),
     #[error("password hash of user {username:?}: {source}")]
     Hash { username: String, source: hash::Error },
 }
@@ -60,6 +67,7 @@ impl Users {
         let text = String::from_utf8_lossy(text);
         let value = serde_json::from_str(&text).map_err(|error| syntax_error(&text, error))?;
         let records: Vec<Record> = json::decode(value)?;
+        check_complete(&records)?;
         let mut hashes = Vec::with_capacity(records.len());
         for Record { username, password, .. } in &records {
             let hash = Hash::parse(password).transpose();
@@ -69,9 +77,6 @@ impl Users {
             cache.entries_for(records.iter().map(|record| (record.username.as_str(), record.password.as_str())));
         let mut by_name = BTreeMap::new();
         for ((Record { username, password, perms }, hash), cached) in records.into_iter().zip(hashes).zip(known) {
-            if password.is_empty() && username != EVERYBODY {
-                tracing::warn!("user {username:?} has no password, so everybody can log in as this user");
-            }
             let secret = match hash {
                 Some(hash) => Secret::Hashed(hash),
                 None => {
@@ -92,10 +97,7 @@ impl Users {
     }
 
     pub(crate) fn public_permissions(&self) -> BTreeSet<Permission> {
-        let is_open = |(name, user): &(&String, &User)| {
-            *name == EVERYBODY || matches!(&user.secret, Secret::Plain(password) if password.is_empty())
-        };
-        self.by_name.iter().filter(is_open).flat_map(|(_, user)| user.permissions.clone()).collect()
+        self.by_name.get(EVERYBODY).map(|user| user.permissions.clone()).unwrap_or_default()
     }
 
     /// Whether the user `username` has `permission`.
@@ -155,8 +157,21 @@ impl Users {
 
     /// Returns the user who can log in as `username`.
     fn user(&self, username: &str) -> Option<&User> {
-        self.by_name.get(username).filter(|_| !username.is_empty() && username != EVERYBODY)
+        self.by_name.get(username).filter(|_| username != EVERYBODY)
     }
+}
+
+/// Refuses a user without a name or a password. That most likely comes from a template whose variable wasn't set.
+fn check_complete(records: &[Record]) -> Result<(), Error> {
+    for (number, Record { username, password, .. }) in (1..).zip(records) {
+        if username.is_empty() {
+            return Err(Error::NoName(number));
+        }
+        if password.is_empty() && username != EVERYBODY {
+            return Err(Error::NoPassword(username.clone()));
+        }
+    }
+    Ok(())
 }
 
 /// Reads the name of a permission. As in rqlite, an unknown one is ignored.
@@ -185,10 +200,9 @@ mod tests {
     const FILE: &str = r#"[
         {"username": "admin", "password": "secret", "perms": ["all"]},
         {"username": "app", "password": "$2b$04$HASH", "perms": ["execute", "query"]},
-        {"UserName": "none", "perms": null},
+        {"UserName": "none", "password": "n", "perms": null},
         {"username": "replica", "password": "a:b", "perms": ["join-read-replica", "nonsense"], "_more": 1},
-        {"username": "*", "perms": ["ready", "status"]},
-        {"username": "", "perms": ["all"]}
+        {"username": "*", "perms": ["ready", "status"]}
     ]"#;
 
     fn users() -> Users {
@@ -200,7 +214,7 @@ mod tests {
     fn users_have_the_permissions_in_the_file() {
         check("admin", &[Permission::All, Permission::Execute, Permission::JoinReadOnly, Permission::Ui], &[]);
         check("app", &[Permission::Execute, Permission::Query], &[Permission::Load, Permission::All]);
-        // rqlite would give this user the password and the permissions of the previous user.
+        // rqlite would give this user the permissions of the previous user.
         check("none", &[], &[Permission::All, Permission::Execute, Permission::Query]);
         check("replica", &[Permission::JoinReadOnly], &[Permission::Join, Permission::All]);
         check("*", &[Permission::Ready, Permission::Status], &[Permission::Query]);
@@ -219,7 +233,7 @@ mod tests {
         check("admin", "secret", Verdict::Right, true);
         check("admin", "Secret", Verdict::Wrong, false);
         check("admin", "", Verdict::Wrong, false);
-        check("none", "", Verdict::Right, true);
+        check("none", "n", Verdict::Right, true);
         check("replica", "a:b", Verdict::Right, true);
         check("nobody", "", Verdict::Wrong, false);
         check("", "", Verdict::Wrong, false);
@@ -272,6 +286,12 @@ mod tests {
         check("[", "unexpected EOF");
         check("[}", "invalid character '}' looking for beginning of value");
         check(r#"[{"username": "a", "password": "$2b$x"}]"#, r#"password hash of user "a": "#);
+        for password in ["", r#", "password": """#, r#", "password": null"#] {
+            let text = format!(r#"[{{"username": "a", "password": "b"}}, {{"username": "c"{password}}}]"#);
+            check(&text, r#"user "c" has no password, so everybody could log in as this user; set its "password""#);
+        }
+        check(r#"[{"username": "*"}, {"username": "", "password": "b"}]"#, r#"entry 2 has no "username""#);
+        check("[{}]", r#"entry 1 has no "username""#);
         check(r#"[{"user": "a"}]"#, r#"unknown field "user"; did you mean "username"?"#);
         check(r#"[{"username": "a", "permissions": []}]"#, r#"unknown field "permissions"; did you mean "perms"?"#);
         check(r#"[{"username": 1}]"#, "invalid type: integer `1`, expected a string");

@@ -259,11 +259,32 @@ fn hash_of(typed: &str) -> String {
     String::from_utf8(running.wait_with_output().unwrap().stdout).unwrap()
 }
 
+const NO_PASSWORD: &str = "user \"admin\" has no password, so everybody could log in as this user; set its \"password\", \
+                           or give its permissions to the user \"*\" if they are meant for everybody";
+
+#[test]
+fn a_new_file_without_a_password_leaves_the_old_users() {
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("users.json");
+    let set_password = |password: &str| {
+        let admin = json!({"username": "admin", "password": password, "perms": ["all"]});
+        fs::write(&file, json!([admin, {"username": "*", "perms": ["ready"]}]).to_string()).unwrap();
+    };
+    set_password("secret");
+    let mut node = Node::new(directory.path(), &["-auth", file.to_str().unwrap()]);
+    node.start();
+    set_password("");
+    node.expect_log(&format!("{NO_PASSWORD}; the old content stays in use"));
+    let row = ROWS.iter().find(|row| row.0 == "/status").unwrap();
+    assert_eq!(["", "secret"].map(|password| status(&node, row, Some(("admin", password)))), [401, 200]);
+}
+
 #[test]
 fn a_node_with_an_unusable_auth_file_does_not_start() {
     check(None, "open FILE: no such file or directory");
     check(Some(""), "EOF");
     check(Some("["), "unexpected EOF");
+    check(Some(r#"[{"username": "admin", "password": "", "perms": ["all"]}]"#), NO_PASSWORD);
 
     #[track_caller]
     fn check(text: Option<&str>, want: &str) {
