@@ -34,7 +34,7 @@ const SCHEMA: &str = "
     INSERT INTO words(word, soundslike) VALUES ('psalm', 'salm'), ('knee', 'nee')";
 
 /// A query for each file.
-const USES: [(&str, &str); 17] = [
+const USES: [(&str, &str); 16] = [
     ("amatch", "word FROM near WHERE word MATCH 'abc' AND distance < 20"),
     ("base64", "base64(x'01')"),
     ("base85", "base85(x'01')"),
@@ -43,7 +43,6 @@ const USES: [(&str, &str); 17] = [
     ("fuzzer", "max(word) FROM fuzzy WHERE word MATCH 'abc' AND distance < 20"),
     ("ieee754", "ieee754(1.5)"),
     ("prefixes", "count(*) FROM prefixes('abc')"),
-    ("regexp", "regexpi('A', 'a') + ('a' REGEXP 'a')"),
     ("rot13", "rot13('abc')"),
     ("sha1", "sha1('abc')"),
     ("shathree", "sha3('abc')"),
@@ -135,6 +134,13 @@ fn every_extension_works_with_the_whole_product() {
         cluster.nodes[0].wait_until(|node| node.post("/attest", "").status == 200);
         assert_eq!(cluster.nodes[0].post("/attest", "").json()["different"], json!([]));
     }
+}
+
+#[test]
+#[ignore = "needs the extensions: `cargo xtask ci clients` runs it"]
+fn regexp_stays_the_built_in_one() {
+    let node = Node::started(&["-extensions-path", DIRECTORIES]);
+    assert_eq!(node.query("SELECT 'my admin' REGEXP '^root|admin', 'b' REGEXP 'a*?b'"), [json!([1, 1])]);
 }
 
 /// The judge is a second node, which gets only the later write.
