@@ -14,6 +14,9 @@ const HIDDEN: &str = "***";
 /// A field of a configuration is treated as secret if its name contains one of these words.
 const FIELDS: [&str; 4] = ["password", "secret", "token", "key"];
 
+/// The flag whose value may be the URL of a webhook.
+const WEBHOOK_FLAG: &str = "cdc-config";
+
 /// A value that must never be shown.
 #[derive(Clone, Default, PartialEq, Eq, Deserialize)]
 #[serde(transparent)]
@@ -85,22 +88,37 @@ pub fn hide_passwords(text: &str) -> Cow<'_, str> {
 
 /// Returns the arguments of a command line with their secrets redacted, so that they may be shown.
 pub fn command_line(arguments: &[String]) -> Vec<String> {
-    let argument = |argument: &String| {
+    let is_webhook = |flag: &str| flag.trim_matches(['-', '=']) == WEBHOOK_FLAG;
+    let argument = |(at, argument): (usize, &String)| {
         let (flag, value) = match argument.split_once('=') {
             Some((flag, value)) if flag.starts_with('-') && !flag.contains([':', '{']) => {
                 (&argument[..=flag.len()], value)
             }
             _ => ("", argument.as_str()),
         };
+        let is_webhook = is_webhook(flag) || arguments[..at].last().is_some_and(|flag| is_webhook(flag));
         let value = match value.trim_start().starts_with('{') {
             // JSON that can't be parsed is hidden entirely, because any part of it could be a secret.
             true => serde_json::from_str(value).map_or_else(|_| HIDDEN.into(), |json| hide_fields(json).to_string()),
+            false if value.contains("://") && is_webhook => origin(value),
             false if value.contains("://") => shown(value),
             false => value.into(),
         };
         format!("{flag}{value}")
     };
-    arguments.iter().map(argument).collect()
+    arguments.iter().enumerate().map(argument).collect()
+}
+
+/// Returns a URL without its user, password, path and query. Many services give a webhook its secret in the path.
+fn origin(url: &str) -> String {
+    let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + "://".len()));
+    let (authority, path) = rest.split_at(rest.find(['/', '?', '#']).unwrap_or(rest.len()));
+    match path {
+        "" | "/" => hide_passwords(url).into(),
+        // What looks like the host may be the beginning of a password.
+        _ if path.contains('@') => format!("{scheme}{HIDDEN}"),
+        _ => hide_passwords(&format!("{scheme}{authority}/{HIDDEN}")).into(),
+    }
 }
 
 fn shown(url: &str) -> String {
@@ -159,6 +177,9 @@ mod tests {
             "-cdc-config",
             "http://sink:geheim@host/x?key=geheim",
             "-cdc-config=https://geheim@host",
+            "--cdc-config=https://host/hooks/geheim",
+            "-cdc-config=https://host/a@b/geheim",
+            "-backup=s3://bucket/shop?secret=geheim",
             "-disco-config",
             r#"{"Token":"geheim","basic_auth":{"username":"u","password":"ge\"heim"},"address":"http://u:geheim@c:1"}"#,
             r#"-disco-config={"token":"geheim""#,
@@ -167,8 +188,11 @@ mod tests {
         ];
         let want = [
             "-cdc-config",
-            "http://***@host/x?***",
+            "http://***@host/***",
             "-cdc-config=https://***@host",
+            "--cdc-config=https://host/***",
+            "-cdc-config=https://***",
+            "-backup=s3://bucket/shop?***",
             "-disco-config",
             r#"{"Token":"***","basic_auth":{"username":"u","password":"***"},"address":"http://***@c:1"}"#,
             "-disco-config=***",

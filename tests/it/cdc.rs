@@ -16,7 +16,7 @@ use axum::http::StatusCode;
 use axum::http::header::{AUTHORIZATION, LOCATION, RETRY_AFTER};
 use axum::routing::post;
 use harness::cluster::Cluster;
-use harness::node::{Node, try_post};
+use harness::node::{Node, get, try_post};
 use serde_json::{Value, json};
 
 /// An endpoint that keeps what it gets.
@@ -88,7 +88,7 @@ fn the_endpoint_gets_what_rqlite_would_send() {
     insta::assert_snapshot!(times.replace_all(&bodies, r#""commit_timestamp":"…""#));
     let answer = node.request("GET", "/status?key=cdc", &[], Vec::new());
     let status: Value = serde_json::from_slice(answer.body()).unwrap();
-    assert_eq!((&status["sink"], &status["is_leader"]), (&json!(endpoint.url), &json!(true)));
+    assert_eq!((&status["sink"], &status["is_leader"]), (&json!(endpoint.url.replace("/cdc", "/***")), &json!(true)));
 }
 
 #[test]
@@ -165,7 +165,8 @@ struct Seen {
     at: Instant,
 }
 
-/// An endpoint whose answers a test decides: a status, and a value for both `Location` and `Retry-After`.
+/// An endpoint whose answers a test decides: a status, and a value for both `Location` and `Retry-After`. The body of
+/// an answer repeats the path and the query.
 struct Scripted {
     address: String,
     seen: Arc<Mutex<Vec<Seen>>>,
@@ -192,7 +193,11 @@ impl Scripted {
                 let (status, value) = answer(&seen);
                 kept.lock().unwrap().push(seen);
                 let value = value.replace("PORT", &port);
-                (StatusCode::from_u16(status).unwrap(), [(LOCATION, value.clone()), (RETRY_AFTER, value)])
+                (
+                    StatusCode::from_u16(status).unwrap(),
+                    [(LOCATION, value.clone()), (RETRY_AFTER, value)],
+                    format!("asked for {}", head.uri),
+                )
             }
         };
         let router = Router::new().fallback(handle);
@@ -239,11 +244,35 @@ fn a_redirect_to_a_login_page_is_no_delivery() {
     let node = Node::started(&["-cdc-config", &format!("http://{}/cdc", endpoint.address)]);
     node.execute("CREATE TABLE t(a)");
     node.execute("INSERT INTO t VALUES (1)");
-    node.expect_log("/login with status 302, which drops the changes");
+    node.expect_log("/*** with status 302, which drops the changes");
     is_open.store(1, Ordering::Relaxed);
     node.expect_log("changes are delivered to http://");
     let seen = endpoint.seen.lock().unwrap();
     assert!(seen.iter().all(|one| one.path == "/cdc" && one.body.contains(r#""a":1"#)));
+}
+
+#[test]
+fn the_path_and_the_query_of_an_endpoint_are_shown_nowhere() {
+    let endpoint = Scripted::start(|seen| match seen.path.as_str() {
+        "/refusing/geheim" => (404, ""),
+        "/moving/geheim" => (307, "/refusing/geheim"),
+        _ => (302, "/login/geheim?next=geheim"),
+    });
+    for (path, error) in [
+        ("refusing", "status 404: asked for /***/***?***=***"),
+        ("moving", "status 404: asked for /***/***"),
+        ("locked", "/*** with status 302"),
+    ] {
+        let url = format!("http://{}/{path}/geheim?token=geheim", endpoint.address);
+        let node = Node::started(&["-cdc-config", &url, "-log-level", "debug"]);
+        node.execute("CREATE TABLE t(a)");
+        node.execute("INSERT INTO t VALUES (1)");
+        node.expect_log(error);
+        let pages = ["/status", "/debug/vars", "/debug/pprof/cmdline", "/metrics", "/nodes", "/readyz"];
+        for text in pages.map(|page| get(&node, page).text()).into_iter().chain([node.log()]) {
+            assert!(!text.contains("geheim"), "{text}");
+        }
+    }
 }
 
 #[test]

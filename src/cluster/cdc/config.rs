@@ -100,8 +100,9 @@ pub enum Error {
     RetryPolicy(Value),
     #[error("failed to create sink: cdc: unsupported scheme {0:?}")]
     Scheme(String),
-    #[error("failed to create sink: cdc: {url} is not a URL: {source}")]
-    Url { url: String, source: address::Error },
+    /// The message leaves the URL out, because any part of a malformed one could be a secret.
+    #[error("failed to create sink: cdc: the endpoint is not a URL: {0}")]
+    Url(#[from] address::Error),
     #[error("failed to create sink: {0}")]
     Tls(#[from] tls::Error),
     #[error("{source} (-cdc-config {file})")]
@@ -110,7 +111,7 @@ pub enum Error {
 
 /// Reads the settings. `given` is the value of `-cdc-config`.
 pub(crate) fn read(world: &World, given: &str) -> Result<Settings, Error> {
-    if given == "stdout" || given.starts_with("http://") || given.starts_with("https://") {
+    if given == "stdout" || given.contains("://") {
         return settings(File { endpoint: given.into(), ..File::default() });
     }
     let text = reload::content(&*world.disk, Path::new(given))?;
@@ -161,21 +162,21 @@ fn sink(endpoint: &str) -> Result<Sink, Error> {
     if endpoint == "stdout" {
         return Ok(Sink::Stdout);
     }
-    let (scheme, _) = endpoint.split_once("://").unwrap_or_default();
+    // If the scheme is missing, `://` may come later, after a secret.
+    let (scheme, _) =
+        endpoint.split_once("://").filter(|(scheme, _)| !scheme.contains(['/', '?', '@'])).unwrap_or_default();
     if !matches!(scheme, "http" | "https") {
         return Err(Error::Scheme(scheme.into()));
     }
-    let address = Address::parse(endpoint);
-    let address = address.map_err(|source| Error::Url { url: Secret::from(endpoint).shown().to_string(), source })?;
-    Ok(Sink::Endpoint(Box::new(Secret::new(address))))
+    Ok(Sink::Endpoint(Box::new(Secret::new(Address::parse(endpoint)?))))
 }
 
 impl Sink {
-    /// Returns the sink as /status shows it, without a password.
+    /// Returns the sink as /status and the log show it, without a password, a path or a query.
     pub(crate) fn shown(&self) -> String {
         match self {
             Self::Stdout => "stdout".into(),
-            Self::Endpoint(address) => address.reveal().shown().into(),
+            Self::Endpoint(address) => address.reveal().shown(),
         }
     }
 }
@@ -240,7 +241,19 @@ mod tests {
     }
 
     #[test]
-    fn status_shows_no_password() {
-        assert_eq!(sink("https://user:secret@host:8080/cdc?x=1").unwrap().shown(), "https://host:8080/cdc");
+    fn status_shows_only_the_server() {
+        assert_eq!(sink("https://user:secret@host:8080/cdc?x=1").unwrap().shown(), "https://host:8080/***");
+    }
+
+    #[test]
+    fn a_mistyped_url_is_not_repeated() {
+        for (given, want) in [
+            ("htps://host/secret", r#"unsupported scheme "htps""#),
+            ("host/secret?next=http://other", r#"unsupported scheme """#),
+            ("http://host:port/secret", "the endpoint is not a URL: invalid port number"),
+        ] {
+            let error = read(&os::world(), given).unwrap_err();
+            assert_eq!(error.to_string(), format!("failed to create sink: cdc: {want}"));
+        }
     }
 }

@@ -75,17 +75,19 @@ pub(crate) async fn send(
     now: UnixTime,
 ) -> Result<(), Error> {
     let mut address = address.clone();
+    let mut asked = Vec::new();
     for _ in 0..=REDIRECTS_MAX {
+        asked.push(address.clone());
         let (head, body) = post(client, &address, envelopes, batch, time_limit).await?.into_parts();
         let status = head.status.as_u16();
-        let source = StatusError::new(status, &response::drain(body).await);
+        let source = StatusError::new(status, message(body, &asked).await.as_bytes());
         let retry_after = response::retry_after(&head.headers, now).unwrap_or_default();
         let location = head.headers.get(LOCATION).and_then(|location| location.to_str().ok());
         match (status, location) {
             (200 | 202, _) => return Ok(()),
             (307 | 308, Some(location)) => address = address.redirected(location)?,
             (301..=303, Some(location)) => {
-                return Err(Error::LossyRedirect { url: address.redirected(location)?.shown().into(), status });
+                return Err(Error::LossyRedirect { url: address.redirected(location)?.shown(), status });
             }
             (413, _) => return Err(Error::TooLarge { source, bytes: batch.length }),
             _ if head.status.is_success() => return Err(Error::UnexpectedSuccess { source, retry_after }),
@@ -93,6 +95,12 @@ pub(crate) async fn send(
         }
     }
     Err(Error::TooManyRedirects)
+}
+
+/// Reads the body of a response, without what it repeats of the addresses that were `asked`.
+async fn message(body: Incoming, asked: &[Address]) -> String {
+    let text = String::from_utf8_lossy(&response::drain(body).await).into_owned();
+    asked.iter().fold(text, |text, address| address.hide_in(&text))
 }
 
 /// Sends a batch once. After an error, it is unknown whether the batch has arrived.

@@ -7,7 +7,14 @@ use hyper::header::HeaderValue;
 use percent_encoding::percent_decode_str;
 use url::{Position, Url};
 
-/// A URL. Its user and password are kept apart, and are sent as a header.
+/// The placeholder that is shown instead of a secret.
+const HIDDEN: &str = "***";
+
+/// A word up to this length is a part of many others by chance.
+const SHORT_WORD_BYTES: usize = 3;
+
+/// A URL. Its user and password are kept apart, and are sent as a header. Its path and its query are secret too, because
+/// many services give a webhook its token there.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
     url: Url,
@@ -16,7 +23,7 @@ pub struct Address {
     pub credentials: Option<HeaderValue>,
 }
 
-/// Why a URL can't be used. The message never contains the URL's password.
+/// Why a URL can't be used. The message never contains the URL's password, path or query.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error(transparent)]
@@ -52,22 +59,47 @@ impl Address {
         Ok(Self { url, uri, credentials })
     }
 
-    /// Returns the URL as it may be shown: without user, password and parameters.
-    pub fn shown(&self) -> &str {
-        &self.url[..Position::AfterPath]
+    /// Returns the URL as it may be shown: only its scheme, its host and its port.
+    pub fn shown(&self) -> String {
+        let hidden = if self.path_and_query() == "/" { "" } else { HIDDEN };
+        format!("{}/{hidden}", &self.url[..Position::BeforePath])
+    }
+
+    /// Hides the words of the path and the query in a server's message. Servers quote single parts of a URL, and escape
+    /// them in many ways, so a search for the whole URL would miss them.
+    pub fn hide_in(&self, message: &str) -> String {
+        let given = self.path_and_query();
+        let secrets = format!("{given} {}", percent_decode_str(given).decode_utf8_lossy()).to_lowercase();
+        let secrets: Vec<_> = secrets.split(is_separator).filter(|secret| !secret.is_empty()).collect();
+        let is_secret = |word: &str| {
+            secrets.iter().any(|secret| word == *secret || secret.len() > SHORT_WORD_BYTES && word.contains(secret))
+        };
+        let parts = message.split_inclusive(is_separator).flat_map(|part| {
+            let word = part.trim_end_matches(is_separator);
+            [if is_secret(&word.to_lowercase()) { HIDDEN } else { word }, &part[word.len()..]]
+        });
+        parts.collect()
+    }
+
+    fn path_and_query(&self) -> &str {
+        &self.url[Position::BeforePath..]
     }
 
     /// Returns the target of a redirect. The credentials are kept only if the host stays the same.
     pub fn redirected(&self, location: &str) -> Result<Self, RedirectError> {
         let mut next = Self::new(self.url.join(location).map_err(Error::Url)?)?;
         if self.url.scheme() == "https" && next.url.scheme() == "http" {
-            return Err(RedirectError::Unencrypted(next.shown().into()));
+            return Err(RedirectError::Unencrypted(next.shown()));
         }
         if next.credentials.is_none() && next.url.host() == self.url.host() {
             next.credentials.clone_from(&self.credentials);
         }
         Ok(next)
     }
+}
+
+fn is_separator(letter: char) -> bool {
+    !letter.is_alphanumeric()
 }
 
 /// Returns the header for the user and the password in a URL, either of which may be missing.
@@ -116,6 +148,29 @@ mod tests {
     }
 
     #[test]
+    fn only_the_server_is_shown() {
+        let shown = |text| Address::parse(text).unwrap().shown();
+        assert_eq!(shown("http://user:secret@host:1"), "http://host:1/");
+        for text in ["https://host/secret", "https://host?secret", "https://host/a@secret", "https://host\\secret"] {
+            assert_eq!(shown(text), "https://host/***", "{text}");
+        }
+    }
+
+    #[test]
+    fn a_message_repeats_no_part_of_the_path_or_the_query() {
+        let address = Address::parse("http://host/a/T0PSECRET?key=s%C3%A9same").unwrap();
+        for (message, want) in [
+            ("Cannot POST /a/T0PSECRET?key=s%C3%A9same", "Cannot POST /***/***?***=***%***%***"),
+            (r#"{"path":"\/a\/t0psecret"}"#, r#"{"path":"\/***\/***"}"#),
+            ("no hook at %2FT0PSECRET", "no hook at %***"),
+            ("sésame has expired", "*** has expired"),
+            ("too many keys, try again", "too many keys, try again"),
+        ] {
+            assert_eq!(address.hide_in(message), want);
+        }
+    }
+
+    #[test]
     fn credentials_stay_with_their_host() {
         let to = |from: &str, location: &str| {
             let next = Address::parse(from).unwrap().redirected(location).map_err(|error| error.to_string())?;
@@ -126,7 +181,7 @@ mod tests {
         check(to("http://u:p@host/a", "https://HOST/a"), Ok("u:p https://host/a"));
         check(to("http://u:p@host/a", "http://other/a"), Ok(" http://other/a"));
         check(to("http://u:p@host/a", "http://v@other/a"), Ok("v: http://other/a"));
-        check(to("https://host/a", "http://host/a?b"), Err("it redirects to http://host/a, which isn't encrypted"));
+        check(to("https://host/a", "http://host/a?b"), Err("it redirects to http://host/***, which isn't encrypted"));
         check(to("http://host/a", "ftp://host"), Err("it redirects to an invalid address: unsupported scheme \"ftp\""));
 
         #[track_caller]
