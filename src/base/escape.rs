@@ -57,14 +57,22 @@ fn picture(letter: char) -> char {
 }
 
 /// Escapes any text for a cell of a spreadsheet. Spreadsheets evaluate a cell that begins like a formula, even in a CSV
-/// file, and a formula can leak the content of other cells. A leading apostrophe makes the cell plain text.
+/// file, and a formula can leak the content of other cells. A leading apostrophe makes the cell plain text. A text that
+/// looks escaped already gets one more, so that [`unescaped_cell`] always returns the original.
 ///
 /// Source: <https://owasp.org/www-community/attacks/CSV_Injection>.
 pub fn cell(text: &str) -> Cow<'_, str> {
-    if text.starts_with(['=', '+', '-', '@', '\t', '\r', '＝', '＋', '－', '＠']) {
-        return format!("'{text}").into();
-    }
-    text.into()
+    if is_like_formula(text) { format!("'{text}").into() } else { text.into() }
+}
+
+/// Returns the text that [`cell`] has turned into `cell`.
+pub fn unescaped_cell(cell: &str) -> &str {
+    cell.strip_prefix('\'').filter(|text| is_like_formula(text)).unwrap_or(cell)
+}
+
+/// Some spreadsheets trim a cell before they look at it.
+fn is_like_formula(text: &str) -> bool {
+    text.trim_start_matches(['\'', ' ']).starts_with(['=', '+', '-', '@', '\t', '\r', '\n', '＝', '＋', '－', '＠'])
 }
 
 /// Passes text on to a terminal, escaped by [`screen`].
@@ -149,9 +157,9 @@ mod tests {
 
     #[test]
     fn a_spreadsheet_gets_no_formulas() {
-        for (text, want) in [("=1+1", "'=1+1"), ("@SUM(A1)", "'@SUM(A1)"), ("-2+3", "'-2+3"), ("a=1", "a=1"), ("", "")]
-        {
-            assert_eq!(cell(text), want);
+        let escaped = [("=1+1", "'=1+1"), ("@SUM(A1)", "'@SUM(A1)"), (" -2+3", "' -2+3"), ("'=1", "''=1")];
+        for (text, want) in escaped.into_iter().chain(["a=1", "", "'", "'s-Gravenhage"].map(|text| (text, text))) {
+            assert_eq!((&*cell(text), unescaped_cell(want)), (want, text));
         }
     }
 }

@@ -20,6 +20,6 @@ pub use class::{BeginMode, Class, Pragma, TemporaryObjects, Verb, classify, is_p
 pub use cost::{TOKEN_BYTES, bytes_to_prepare, hash_shape};
 pub use quote::{identifier, identifier_bytes, literal, write_quoted};
 pub use split::{Splitter, statements};
-pub use token::{Token, TokenKind, tokens, words};
+pub use token::{Token, TokenKind, has_statement, tokens, words};
 pub use values::{Lines, inserted_rows, line_breaks};
 pub use virtual_table::VirtualTable;

@@ -30,6 +30,7 @@ use super::client::{Client, Error, unexpected};
 use super::proto::answer::Kind as Answer;
 use super::proto::request::Kind;
 use super::proto::{self, Forward, Forwarded, Header};
+use crate::queue::failures;
 use rqlite_auth::Credentials;
 use rqlite_base::world::net::BoxFuture;
 use rqlite_db::command::{BODY_MAX, Execute};
@@ -51,7 +52,7 @@ const CHUNK_BYTES_MAX: usize = 256 << 10;
 pub(crate) const BATCH_MAX: usize = BODY_MAX + (64 << 20);
 
 /// The headers that are forwarded, with a request or with its answer.
-const HEADERS: [&str; 13] = [
+const HEADERS: [&str; 14] = [
     "accept",
     "content-type",
     "content-length",
@@ -61,6 +62,7 @@ const HEADERS: [&str; 13] = [
     "x-request-id",
     "x-rqlite-at",
     "x-rqlite-at-time",
+    "x-rqlite-client",
     "x-rqlite-error-lines",
     "x-rqlite-foreign-keys",
     "x-rqlite-raft-index",
@@ -143,7 +145,8 @@ impl Client {
 
     /// Asks the node at `address` to write `execute`, an encoded [`Execute`], if that node leads. `credentials` and
     /// `client` identify the client that sent the writes. The other node must receive the batch within `limit`, and may
-    /// then work for as long as it sends keep-alives. For `moved`, see [`Client::forward`].
+    /// then work for as long as it sends keep-alives. For `moved`, see [`Client::forward`]. Returns which
+    /// statements have failed.
     ///
     /// Errors: after [`Error::NotSent`], [`Error::Moved`], [`Error::Refused`] and [`Error::Unauthorized`], nothing was
     /// written. After any other error, the outcome is unknown.
@@ -155,7 +158,7 @@ impl Client {
         execute: Bytes,
         limit: Duration,
         moved: impl Fn() -> F,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<proto::SqlFailure>, Error> {
         let write = proto::Write { client: client.map_or_else(String::new, |address| address.to_string()) };
         let request = proto::Request { credentials, kind: Some(Kind::Write(write)) };
         let mut connection = self.deliver(address, request, Body::from(execute), limit, limit, &moved).await?;
@@ -165,7 +168,7 @@ impl Client {
         };
         self.peer.release(address, connection);
         match answer.ok_or(peer::Error::Protocol("the answer can't be decoded"))? {
-            Answer::Done(_) => Ok(()),
+            Answer::Done(done) => Ok(done.failures),
             Answer::NotLeader(leader) => Err(Error::Moved(leader.raft_addr)),
             other => Err(unexpected(other)),
         }
@@ -346,9 +349,9 @@ pub(super) async fn serve_write(
     let is_valid = |execute: &Execute| sum == crc32c && execute.statements.iter().all(|statement| statement.is_ok());
     let execute = execute.filter(is_valid);
     let execute = execute.ok_or(peer::Error::Protocol("the batch is damaged"))?;
-    let written = connection.with_keep_alives(store.execute(execute, None)).await?;
+    let written = connection.with_keep_alives(failures::execute(store, execute)).await?;
     let answer = match written {
-        Ok(_) => Answer::Done(proto::Done {}),
+        Ok(failures) => Answer::Done(proto::Done { failures }),
         Err(store::Error::LeaderNotFound) => {
             let raft_addr = store.leader().map_or_else(String::new, |leader| leader.node.raft_addr);
             Answer::NotLeader(proto::NotLeader { raft_addr })

@@ -13,10 +13,11 @@
 //!
 //! Source: rqlite `queue/queue.go`, `http/service.go` `runQueue`; `docs/reference/http.md`.
 
+pub(crate) mod failures;
 mod losses;
 
 use std::mem;
-use std::ops::RangeInclusive;
+use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
@@ -30,6 +31,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::losses::Losses;
 use crate as cluster;
+use crate::proto::SqlFailure;
 use rqlite_auth::Credentials;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::spawn;
@@ -91,6 +93,8 @@ struct Producer<H> {
 /// A request that is queued.
 pub struct Request<H> {
     pub statements: Statements,
+    /// Whether the statements are a transaction of their own. The request then shares its batch with no other.
+    pub is_transaction: bool,
     pub credentials: Option<Credentials>,
     pub author: Author,
     /// Receives the outcome. Dropped if the queue ends before the request is written.
@@ -108,10 +112,12 @@ struct Queued<H> {
 struct Waiter {
     client: losses::Client,
     began: Instant,
+    /// The positions of its statements in the batch.
+    statements: Range<usize>,
     outcome: oneshot::Sender<Outcome>,
 }
 
-/// Why a batch was not written, or may not have been written.
+/// Why a request was not written, or may not have been written.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// This node could not write the batch, or there is no leader.
@@ -120,6 +126,9 @@ pub enum Error {
     /// Another node leads, and could not write the batch or could not be reached.
     #[error(transparent)]
     Remote(#[from] cluster::client::Error),
+    /// The batch was written, but a statement of this request has failed.
+    #[error("{0}")]
+    Sql(String),
     /// The batch was written, but an earlier one was given up.
     #[error(
         "this request is done, but earlier queued writes may be lost: check those with the sequence numbers {} to {}",
@@ -134,7 +143,7 @@ impl Error {
     fn is_refusal(&self) -> bool {
         use cluster::client::Error as Remote;
         match self {
-            Self::EarlierLost(_) => false,
+            Self::Sql(_) | Self::EarlierLost(_) => false,
             Self::Store(error) => error.is_refusal(),
             Self::Remote(error) => {
                 matches!(error, Remote::NotSent(_) | Remote::Moved(_) | Remote::Refused(_) | Remote::Unauthorized)
@@ -143,7 +152,7 @@ impl Error {
     }
 }
 
-/// Whether a batch was written.
+/// Whether a request was written.
 pub type Outcome = Result<(), Arc<Error>>;
 
 impl<H: Send + 'static> Queue<H> {
@@ -166,7 +175,7 @@ impl<H: Send + 'static> Queue<H> {
             let user = request.credentials.as_ref().map(|it| it.username.clone()).unwrap_or_default();
             let client =
                 losses::Client { user, address: request.author.ip(), only_waits: request.statements.is_empty() };
-            Waiter { client, began: Instant::now(), outcome }
+            Waiter { client, began: Instant::now(), statements: 0..request.statements.len(), outcome }
         });
         let sender = self.producer.lock().sender.clone()?;
         let slot = match sender.try_reserve() {
@@ -203,6 +212,8 @@ impl<H: Send + 'static> Queue<H> {
 /// Requests that are written together.
 struct Batch<H> {
     statements: Statements,
+    /// Whether its only request is a transaction of its own.
+    is_transaction: bool,
     credentials: Option<Credentials>,
     /// The author's address is empty if the requests come from several addresses.
     author: Author,
@@ -214,35 +225,40 @@ struct Batch<H> {
 
 impl<H> Batch<H> {
     fn new(first: Queued<H>) -> Self {
-        let Queued { request: Request { statements, credentials, author, held, .. }, waiter, sequence_number } = first;
+        let Queued { request, waiter, sequence_number: last } = first;
+        let Request { statements, is_transaction, credentials, author, held, .. } = request;
         let waiters = waiter.into_iter().collect();
-        Self { statements, credentials, author, waiters, requests: 1, last: sequence_number, _held: vec![held] }
+        Self { statements, is_transaction, credentials, author, waiters, requests: 1, last, _held: vec![held] }
     }
 
     fn add(&mut self, Queued { request, waiter, sequence_number }: Queued<H>) {
         assert_eq!(sequence_number, self.last + 1, "a queued write was lost or overtaken");
+        let start = self.statements.len();
         self.statements.append(request.statements);
         if request.author.address != self.author.address {
             self.author.address.clear();
         }
-        self.waiters.extend(waiter);
+        self.waiters.extend(waiter.map(|waiter| Waiter { statements: start..self.statements.len(), ..waiter }));
         self.requests += 1;
         self.last = sequence_number;
         self._held.push(request.held);
     }
 
     /// Tells the clients that wait how the batch has ended.
-    fn answer(mut self, outcome: &Outcome, losses: &mut Losses) {
+    fn answer(mut self, outcome: &Result<Vec<SqlFailure>, Arc<Error>>, losses: &mut Losses) {
         self.waiters.retain(|waiter| !waiter.outcome.is_closed());
         // A write whose own request gets the error needn't fail any later wait.
         if outcome.is_err() && self.waiters.len() < self.requests {
             losses.add(self.last + 1 - self.requests as i64..=self.last);
         }
         for waiter in self.waiters {
+            let outcome = outcome.as_ref().map_err(Arc::clone).and_then(|failures| {
+                failures::of_request(failures, &waiter.statements).map_or(Ok(()), |text| Err(Error::Sql(text).into()))
+            });
             let lost = losses.unknown_to(&waiter.client, waiter.began).filter(|_| outcome.is_ok());
             // The error of a write says nothing about earlier writes.
             let is_told = lost.is_some() || outcome.is_err() && waiter.client.only_waits;
-            let answer = lost.map_or_else(|| outcome.clone(), |numbers| Err(Arc::new(Error::EarlierLost(numbers))));
+            let answer = lost.map_or(outcome, |numbers| Err(Arc::new(Error::EarlierLost(numbers))));
             if waiter.outcome.send(answer).is_ok() && is_told {
                 losses.note_told(waiter.client);
             }
@@ -254,7 +270,9 @@ impl<H> Batch<H> {
     /// except if each batch is a transaction: there, the limit decides which requests commit together.
     fn is_full(&self, options: &Options, is_stopping: bool) -> bool {
         let may_be_larger = is_stopping && !options.transaction;
-        (self.requests >= options.batch_size && !may_be_larger) || self.statements.size() >= BATCH_BYTES
+        self.is_transaction
+            || (self.requests >= options.batch_size && !may_be_larger)
+            || self.statements.size() >= BATCH_BYTES
     }
 }
 
@@ -282,8 +300,7 @@ struct Runner {
 
 impl Runner {
     async fn run<H>(self, mut queue: mpsc::Receiver<Queued<H>>) {
-        // A request that was taken from the queue, but belongs to another user than the current batch. It begins the
-        // next batch.
+        // A request that was taken from the queue, but can't share the current batch. It begins the next one.
         let mut carried_over = None;
         let mut last = None;
         let mut losses = Losses::default();
@@ -301,7 +318,7 @@ impl Runner {
                     None => timeout_at(deadline, queue.recv()).await,
                 };
                 match next {
-                    Ok(Some(next)) if next.request.credentials != batch.credentials => {
+                    Ok(Some(next)) if next.request.is_transaction || next.request.credentials != batch.credentials => {
                         carried_over = Some(next);
                         break;
                     }
@@ -317,10 +334,9 @@ impl Runner {
             assert!(batch.waiters.len() <= batch.requests, "a batch has more waiting clients than requests");
             self.metrics.queue.num_flush.increment();
             self.metrics.queue.objects_tx.add(batch.requests);
-            let outcome = self
-                .write(mem::take(&mut batch.statements), batch.credentials.take(), &batch.author)
-                .await
-                .map_err(Arc::new);
+            let transaction = batch.is_transaction || self.options.transaction;
+            let request = Execute { statements: mem::take(&mut batch.statements), transaction };
+            let outcome = self.write(request, batch.credentials.take(), &batch.author).await.map_err(Arc::new);
             if outcome.is_ok() {
                 self.written.store(batch.last, Ordering::Relaxed);
             }
@@ -331,26 +347,24 @@ impl Runner {
     /// Writes a batch, and retries as long as each error guarantees that nothing was written.
     async fn write(
         &self,
-        statements: Statements,
+        request: Execute,
         credentials: Option<Credentials>,
         author: &Author,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<SqlFailure>, Error> {
         // A client can send a request without statements, to wait for the writes before it.
-        if statements.is_empty() {
-            return Ok(());
+        if request.statements.is_empty() {
+            return Ok(Vec::new());
         }
         let counters = &self.metrics.http;
-        counters.queued_executions_num_stmts_tx.add(statements.len());
-        let request = Execute { statements, transaction: self.options.transaction };
+        counters.queued_executions_num_stmts_tx.add(request.statements.len());
         // The last error that was logged, so that the same error isn't logged at each attempt.
         let mut last_logged = String::new();
         let mut unauthorized = UnauthorizedSince::default();
         loop {
             let error = match self.send(&request, &credentials, author).await {
-                // As in rqlite, clients don't learn which statements failed.
-                Ok(()) => {
+                Ok(failures) => {
                     counters.queued_executions_ok.increment();
-                    return Ok(());
+                    return Ok(failures);
                 }
                 Err(error) => error,
             };
@@ -384,22 +398,26 @@ impl Runner {
     }
 
     /// Executes a batch on this node if it leads, else sends it to the leader.
-    async fn send(&self, request: &Execute, credentials: &Option<Credentials>, author: &Author) -> Result<(), Error> {
+    async fn send(
+        &self,
+        request: &Execute,
+        credentials: &Option<Credentials>,
+        author: &Author,
+    ) -> Result<Vec<SqlFailure>, Error> {
         let leader = match self.store.leader() {
             _ if self.store.is_leader() => None,
             Some(leader) if leader.id == self.store.id() => None,
             Some(leader) => Some(leader.node.raft_addr),
             None => return Err(store::Error::LeaderNotFound.into()),
         };
-        match leader {
-            None => self.store.on_behalf_of(author.clone()).execute(request.clone(), None).await.map(|_| ())?,
+        Ok(match leader {
+            None => failures::execute(&self.store.on_behalf_of(author.clone()), request.clone()).await?,
             Some(address) => {
                 let moved = || self.store.members().wait_for_other_leader(&address);
                 let request = request.encode_to_vec().into();
                 self.client.write(&address, credentials.clone(), author.ip(), request, LEADER_TIMEOUT, moved).await?
             }
-        }
-        Ok(())
+        })
     }
 }
 

@@ -135,7 +135,7 @@ impl ClusterService {
             }
             Kind::Join(join) => self.join(join).await,
             Kind::Notify(notify) => match self.waiting.notified(&self.store, notify).await {
-                Ok(()) => Answer::Done(Done {}),
+                Ok(()) => Answer::Done(Done::default()),
                 Err(error) => failed(&error),
             },
             Kind::Remove(remove) => self.changed(self.store.members().remove(&remove.id, MEMBERSHIP_TIMEOUT).await),
@@ -173,7 +173,7 @@ impl ClusterService {
 
     fn changed(&self, result: Result<(), members::Error>) -> Answer {
         match result {
-            Ok(()) => Answer::Done(Done {}),
+            Ok(()) => Answer::Done(Done::default()),
             Err(members::Error::NotLeader) => self.not_leader(),
             Err(error @ members::Error::InUse { .. }) => {
                 Answer::Failed(Failed { text: error.to_string(), in_use: true })

@@ -10,6 +10,7 @@ use super::TakeoverFrom;
 use super::flags::FLAGS;
 use super::{Arguments, Error, Timing, non_empty};
 use rqlite_base::go::{Duration, split_host_port};
+use rqlite_base::secret;
 
 /// Minimum memory that a node needs to work, in bytes.
 const MEMORY_MIN: u64 = 64 << 20;
@@ -63,7 +64,7 @@ pub(crate) fn mode(args: &Arguments) -> Result<(), Error> {
     for name in TASKS.into_iter().chain(["skip-entry"]).filter(is_set) {
         refuse(name != task, format!("-{name} cannot be used with -{task}"))?;
     }
-    if let [first, rest @ ..] = args.0.positionals.as_slice()
+    if let [first, rest @ ..] = secret::command_line(&args.0.positionals).as_slice()
         && let Some(flag) = rest.iter().find(|argument| argument.starts_with('-'))
     {
         return Err(Error::Fatal(format!("{flag} comes after {first}, which ends the flags")));
@@ -71,9 +72,21 @@ pub(crate) fn mode(args: &Arguments) -> Result<(), Error> {
     Ok(())
 }
 
+/// Refuses an empty value that would switch a safeguard off. It most likely comes from a variable that isn't set.
+pub(crate) fn empty_values(args: &Arguments) -> Result<(), Error> {
+    for (name, safeguard) in [
+        ("auth", "passwords"),
+        ("backup", "backups"),
+        ("auto-backup", "backups"),
+        ("cdc-config", "change data capture"),
+    ] {
+        let why = format!("-{name} is empty; give it a value, or remove the flag to run without {safeguard}");
+        refuse(args.0.given(name).is_some() && !args.has(name), why)?;
+    }
+    Ok(())
+}
+
 pub(crate) fn backup(args: &Arguments) -> Result<(), Error> {
-    // An empty value most likely comes from a variable that isn't set, and must not switch the backups off.
-    refuse(args.0.given("backup").is_some() && !args.has("backup"), "-backup is empty")?;
     refuse(
         args.has("backup") && (args.has("auto-backup") || args.has("auto-restore")),
         "-backup stands for both -auto-backup and -auto-restore; give either that flag or those two",

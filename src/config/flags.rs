@@ -34,7 +34,7 @@ pub const FLAGS: &[Flag] = &[
     flag(BACKUPS, "auto-restore", Text(""), "Start a new cluster with the database in this STORE, which is only read"),
     flag(BACKUPS, "follow", Text(""), "Run a standby: keep a read-only copy of the database in this STORE up to date, until .promote makes it production"),
     flag(BACKUPS, "follow-delay", Duration(secs(0)), "With -follow: apply each write only when it is this old"),
-    flag(BACKUPS, "at", Text(""), "Recovery point for -auto-restore or -restore-from: latest, a time such as 10m (ago), 14:03 or 2026-12-21T14:03:00+01:00 (UTC without a zone), a name, TIMELINE/INDEX, or backup for the newest full backup"),
+    flag(BACKUPS, "at", Text(""), "Recovery point for -auto-restore or -restore-from: latest, a time such as 10m (ago), 14:03 or 2026-12-21T14:03:00+01:00 (with a zone, unless this machine is in UTC), a name, TIMELINE/INDEX, or backup for the newest full backup"),
     flag(BACKUPS, "restore-from", Text(""), "Restore the database as of -at from this STORE to the file given in place of the data directory, and exit"),
     flag(BACKUPS, "query", Text(""), "With -restore-from and -at: print the result of this SQL query as of the recovery point, as CSV, instead of restoring a file. Pages are downloaded as they are needed"),
     flag(BACKUPS, "history", Text(""), "List the recovery points in this STORE, and exit"),

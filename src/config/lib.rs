@@ -21,7 +21,7 @@ use go_flag::{Parsed, Value};
 use tokio::sync::Semaphore;
 
 use rqlite_base::go;
-use rqlite_base::secret::Secret;
+use rqlite_base::secret::{self, Secret};
 use rqlite_base::version;
 use rqlite_cluster as cluster;
 use rqlite_cluster::discovery;
@@ -317,7 +317,7 @@ fn exit(code: u8, stderr: impl Into<String>) -> Outcome {
 
 fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
     check::reaping(args)?;
-    if let [first, surplus @ ..] = args.0.positionals.as_slice()
+    if let [first, surplus @ ..] = secret::command_line(&args.0.positionals).as_slice()
         && !surplus.is_empty()
     {
         return Err(Error::Surplus(first.clone(), surplus.join(" ")));
@@ -336,6 +336,7 @@ fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
     let skipped_entries = check::skipped_entries(args)?;
 
     let backup = args.has("backup").then(|| store(cwd, args.text("backup")));
+    check::empty_values(args)?;
     check::backup(args)?;
     check::follow(args)?;
     if data_dir.contains("://") {

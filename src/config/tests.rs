@@ -159,7 +159,6 @@ fn help_and_version_exit_with_0() {
 
 #[test]
 fn what_is_refused() {
-    check("-backup= d", "fatal: -backup is empty");
     check("-fk", "fatal: data directory path is required");
     check("-raft-reap-node-timeout 0s", "fatal: -raft-reap-node-timeout must be greater than 0");
     check("-raft-reap-read-only-node-timeout=-1s d", "fatal: -raft-reap-read-only-node-timeout must be greater than 0");
@@ -230,6 +229,24 @@ fn what_is_refused() {
 }
 
 #[test]
+fn an_empty_value_switches_no_safeguard_off() {
+    let advice = "is empty; give it a value, or remove the flag to run without";
+    check("-auth= d", &format!("fatal: -auth {advice} passwords"));
+    check("-auth users.json -auth= d", &format!("fatal: -auth {advice} passwords"));
+    check("-backup= d", &format!("fatal: -backup {advice} backups"));
+    check("-auto-backup= d", &format!("fatal: -auto-backup {advice} backups"));
+    check("-cdc-config= d", &format!("fatal: -cdc-config {advice} change data capture"));
+}
+
+#[test]
+fn a_misplaced_flag_is_repeated_without_its_secret() {
+    let error = "arguments after data directory (d) are not accepted ([-cdc-config http://h/***])";
+    check("d -cdc-config http://h/secret", error);
+    let error = "fatal: -cdc-config=http://h/*** comes after d, which ends the flags";
+    check("-history c d -cdc-config=http://h/secret", error);
+}
+
+#[test]
 fn a_recovery_point_is_restored_to_a_file() {
     let config = Path::new("/c");
     let extensions = vec!["/x".into()];
@@ -293,7 +310,7 @@ fn values_of_all_kinds_are_taken() {
     check("-log-level loud d", "fatal: -log-level loud is unknown; use error, warn, info or debug");
     check("-log-format xml d", "fatal: -log-format xml is unknown; use text or json");
     check("-mem-limit 512 d", "fatal: -mem-limit is a number of bytes, and must be at least 67108864");
-    config("-auth= -write-queue-capacity 0x400 -auto-optimize-int 10m -raft-shutdown-stepdown=false d");
+    config("-join= -write-queue-capacity 0x400 -auto-optimize-int 10m -raft-shutdown-stepdown=false d");
     config("-http-addr :4001 -raft-addr :4002 d");
 }
 

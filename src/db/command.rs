@@ -20,7 +20,8 @@ use prost::encoding::{DecodeContext, decode_key, skip_field};
 
 pub use generated::{
     Author, Barrier, Boot, Capture, Command, Distrust, Inspect, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit,
-    LoadContent, Parameter, Recompute, Restore, RowCounts, Settings, Statement, Step, StreamState, Transaction,
+    LoadContent, LocalTime, Parameter, Recompute, Restore, RowCounts, Settings, Statement, Step, StreamState,
+    Transaction,
 };
 pub use generated::{DutyRecord, Outline, Rowids, Saved, Undo, Vacuum, VacuumPlace, command::Kind, parameter::Value};
 pub use statements::{Borrowed, Execute, Statements};
@@ -125,7 +126,7 @@ impl Author {
             Some(IpAddr::V6(address)) => Bytes::copy_from_slice(&address.octets()),
             None => Bytes::new(),
         };
-        Self { user: user.unwrap_or_default().into(), address }
+        Self { user: user.unwrap_or_default().into(), address, client: 0 }
     }
 
     /// Returns the client's address, if it is known.

@@ -4,6 +4,7 @@
 pub mod checkpoint;
 pub mod database;
 pub(crate) mod frames;
+pub mod free_pages;
 pub mod image;
 pub mod main_file;
 pub mod page_set;

@@ -19,7 +19,7 @@ mod writes;
 // The groups only order the files. Other crates name a module without its group.
 pub use binding::{connection, extensions, fault, setup, value, vfs};
 pub use copies::{backup, dump};
-pub use files::{checkpoint, database, image, main_file, page_set, pin, state, temporary};
+pub use files::{checkpoint, database, free_pages, image, main_file, page_set, pin, state, temporary};
 pub use integrity::{check, checksums, damage, digest};
 pub use reads::{current, query, read_memory, read_snapshot, readers};
 pub use semantics::{added_functions, authorizer, budget, entry, fingerprint, growth, pragmas, rules};

@@ -6,6 +6,7 @@ pub mod authorizer;
 pub mod budget;
 pub(crate) mod determinism;
 pub mod entry;
+pub(crate) mod erasure;
 pub mod fingerprint;
 pub(crate) mod foreign_keys;
 pub mod growth;

@@ -266,7 +266,13 @@ impl Call {
 
     /// Returns the client as the author of a write. The client must have passed the check of `permissions`.
     pub(crate) fn author(&self, permissions: &[Permission]) -> Author {
-        Author::new(self.api.auth.user(self.credentials.as_ref(), permissions), self.from)
+        let user = self.api.auth.user(self.credentials.as_ref(), permissions);
+        Author { client: self.client_number().unwrap_or(0), ..Author::new(user, self.from) }
+    }
+
+    /// Returns the number with which the client marks its writes.
+    pub(crate) fn client_number(&self) -> Option<u64> {
+        self.headers.get("x-rqlite-client")?.to_str().ok()?.parse().ok().filter(|number| *number != 0)
     }
 
     /// Whether the client has `permission`, in addition to the permissions that the route has checked.

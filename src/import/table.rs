@@ -155,6 +155,10 @@ impl<R: Read + Seek> Table<R> {
         for (why, seen) in left_out.all() {
             self.lines.push(format!("left out: {} {why} ({})", plural(seen.count, "line"), seen.place()));
         }
+        if self.source.unescaped() > 0 {
+            let cells = plural(self.source.unescaped(), "cell");
+            self.lines.push(format!("unescaped: {cells} with an apostrophe before a formula; --csv keeps it"));
+        }
         Ok(survey)
     }
 

@@ -29,7 +29,7 @@ use parking_lot::Mutex;
 use rand_chacha::ChaCha20Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
-use rqlite_base::world::{Chaos, Clock, Entropy, World};
+use rqlite_base::world::{Chaos, Clock, Entropy, UnixTime, World};
 
 /// Returns the world of a production node.
 pub fn world() -> World {
@@ -49,6 +49,10 @@ struct SystemClock;
 impl Clock for SystemClock {
     fn unix_now(&self) -> Duration {
         SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+    }
+
+    fn utc_offset(&self, time: UnixTime) -> i32 {
+        time.to_date_time().with_timezone(&chrono::Local).offset().local_minus_utc()
     }
 }
 

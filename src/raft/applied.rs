@@ -10,6 +10,7 @@ use super::attestation::Digest;
 use super::convert;
 use super::runs::{self, Runs};
 use super::types::{LogId, StoredMembership, proto};
+use super::undos::Undos;
 use rqlite_base::format_version;
 use rqlite_db::command::{DutyRecord, Saved};
 use rqlite_peer::identity::ClusterInfo;
@@ -26,6 +27,8 @@ pub struct Applied {
     /// Whether Hrana streams enforce foreign keys by default. If false, a stream begins with the value of
     /// `foreign_keys`.
     pub stream_foreign_keys: bool,
+    /// Whether freed pages are filled with zeros, whatever a stream has set.
+    pub secure_delete: bool,
     /// The mode that the last `PRAGMA auto_vacuum` has asked for. The next VACUUM applies this mode to the database.
     pub next_auto_vacuum: Option<u32>,
     /// Fingerprint ([`rqlite_db::fingerprint::fingerprint`]) of the SQLite that the cluster has agreed on.
@@ -80,6 +83,7 @@ pub struct Applied {
     pub duties: Arc<[DutyRecord]>,
     pub times: Times,
     pub activity: Activity,
+    pub undos: Undos,
     /// The loads that the archive has yet to store as base backups, the oldest first.
     pub unarchived_loads: Arc<[proto::UnarchivedLoad]>,
     /// Set on a standby, whose other fields are those of the cluster that it follows.
@@ -211,6 +215,8 @@ impl From<&Applied> for proto::Applied {
             restored_ms: applied.times.restored_ms,
             unarchived_loads: applied.unarchived_loads.to_vec(),
             following: applied.following.clone(),
+            undos: applied.undos.0.to_vec(),
+            secure_delete: applied.secure_delete,
             activity: (applied.activity != Activity::default()).then(|| (&applied.activity).into()),
         }
     }
@@ -258,6 +264,8 @@ impl TryFrom<proto::Applied> for Applied {
             },
             unarchived_loads: message.unarchived_loads.into(),
             following: message.following,
+            undos: Undos(message.undos.into()),
+            secure_delete: message.secure_delete,
             activity: message.activity.unwrap_or_default().into(),
         })
     }
@@ -277,6 +285,8 @@ mod tests {
             foreign_keys: true,
             foreign_keys_default: true,
             stream_foreign_keys: true,
+            secure_delete: true,
+            undos: Undos([proto::AppliedUndo { index: 23, ..Default::default() }].into()),
             next_auto_vacuum: Some(0),
             fingerprint: "engine".into(),
             fingerprint_since: 2,

@@ -20,6 +20,7 @@ mod response;
 pub mod restoring;
 pub mod runs;
 pub mod state_machine;
+pub mod undos;
 pub mod usage;
 
 pub mod contact;

@@ -162,9 +162,11 @@ impl Machine {
         let applied = Applied::decode(database.applied())?;
         database.writer().set_foreign_keys(applied.foreign_keys);
         database.writer().set_next_auto_vacuum(applied.next_auto_vacuum);
+        database.writer().set_secure_delete(applied.secure_delete);
         let current = CurrentDatabase::new(database.generation(), database.snapshots().clone());
         let current = Arc::new(current.with_damage_report(database.damage().clone()));
         current.set_foreign_keys(applied.foreign_keys);
+        current.set_secure_delete(applied.secure_delete);
         let cluster = Arc::new(Cluster::default());
         cluster.set(applied.cluster_info());
         if applied.last_applied.is_some() {
@@ -477,6 +479,7 @@ impl Machine {
         observed.is_vacuum_unfinished = self.is_vacuum_unfinished;
         observed.last_change = self.applied.last_change;
         observed.booted_index = self.applied.discarded_by_boot.map_or(0, |id| id.index);
+        observed.undos.clone_from(&self.applied.undos);
         observed.foreign_keys = self.applied.foreign_keys;
         observed.foreign_keys_default = self.applied.foreign_keys_default;
         observed.stream_foreign_keys = self.applied.stream_foreign_keys;
@@ -550,6 +553,8 @@ impl Machine {
         self.cluster.set(self.applied.cluster_info());
         self.set_foreign_keys(self.applied.foreign_keys);
         self.database.writer().set_next_auto_vacuum(self.applied.next_auto_vacuum);
+        self.database.writer().set_secure_delete(self.applied.secure_delete);
+        self.current.set_secure_delete(self.applied.secure_delete);
         self.follow_rules()?;
         self.set_capture()
     }

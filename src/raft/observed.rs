@@ -6,6 +6,7 @@ use std::sync::Arc;
 use super::activity::Activity;
 use super::applied::Times;
 use super::types::LogId;
+use super::undos::Undos;
 use rqlite_base::world::UnixTime;
 use rqlite_db::command::DutyRecord;
 
@@ -72,6 +73,7 @@ pub struct Observed {
     pub duties: Arc<[DutyRecord]>,
     pub times: Times,
     pub activity: Activity,
+    pub undos: Undos,
 }
 
 /// Whether this node's database follows the log, and if not, why.

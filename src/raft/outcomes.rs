@@ -4,17 +4,12 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeInclusive;
 
 use super::response::Response;
-use rqlite_db::command::Outline;
-use rqlite_db::command::undone::Undone;
 use rqlite_db::table_set::TableSet;
 use rqlite_db::value::StatementResult;
 
 /// Number of entries whose outcome is remembered. The same number of Hrana requests is remembered too. Together they
 /// take less than 2 MiB.
 pub(crate) const ENTRIES_MAX: usize = 1 << 16;
-
-/// Number of undos that are remembered.
-const UNDOS_MAX: usize = 1000;
 
 /// What a write has done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,17 +36,8 @@ pub struct Outcomes {
     /// Pairs of an entry's index and its `StreamState::request`, for the last entries that have one. That number
     /// identifies a Hrana request, so that a retry of the request is recognised.
     requests: VecDeque<(u64, u64)>,
-    /// The last undos of writes.
-    undos: VecDeque<AppliedUndo>,
     /// For each group of a [`TableSet`], the last entry that may have deleted rows from one of its tables.
     last_deletions: BTreeMap<usize, u64>,
-}
-
-#[derive(Debug)]
-struct AppliedUndo {
-    index: u64,
-    undone: Undone,
-    is_complete: bool,
 }
 
 impl Outcomes {
@@ -79,29 +65,6 @@ impl Outcomes {
             self.requests.pop_front();
         }
         self.requests.push_back((index, request));
-    }
-
-    /// Records that the entry at `index` has undone the writes that `outline` describes.
-    pub(crate) fn note_undo(&mut self, index: u64, outline: Outline) {
-        if let Some(undone) = Undone::parse(&outline.undone) {
-            self.undos.drain(..self.undos.len().saturating_sub(UNDOS_MAX - 1));
-            self.undos.push_back(AppliedUndo { index, undone, is_complete: outline.is_complete });
-        }
-    }
-
-    /// Returns the index of the entry that has completely undone `writes`, unless that undo has itself been undone.
-    pub fn undone_by(&self, writes: &Undone) -> Option<u64> {
-        let mut later: Vec<&Undone> = Vec::new();
-        for undo in self.undos.iter().rev() {
-            let own = Undone::entry(undo.index);
-            if !later.iter().any(|later| later.writes.covers(&own.writes)) {
-                if undo.is_complete && undo.undone.covers(writes) {
-                    return Some(undo.index);
-                }
-                later.push(&undo.undone);
-            }
-        }
-        None
     }
 
     /// Notes that the entry at `index` may have deleted rows from these `tables`.

@@ -63,7 +63,7 @@ const GROUPS: &[(&str, &[Command])] = &[
         command!(".indexes", "[TABLE]", "Show CREATE statements of all indexes, or of those of TABLE", async sql::indexes),
     ]),
     ("Undo and time travel", &[
-        command!(".undo", "[INDEX]", "Undo the last write, or the one that .log shows with INDEX, after a preview", async undo::undo),
+        command!(".undo", "[INDEX|--text TEXT]", "Undo the write that .log shows with INDEX, or the only one that matches a filter, after a preview", async undo::undo),
         command!(".log", "[OPTIONS] [TEXT]", "Show the latest writes, or those with TEXT; options: --from, --until, --table, --deleted N", async log::log),
         command!(".at", "[POINT|now]", "Time travel: query the database at a recovery POINT, such as 14:02; 'now' returns to the present", async time_travel::at),
         command!(".compare", "[TABLE,...|--write INDEX]", "Preview an undo or a rollback: compare with the recovery point of .at, a write or a range as in 57..90 (narrowed by --text, --user or --address), --file FILE or --backup latest", async compare::compare),
@@ -87,15 +87,15 @@ const GROUPS: &[(&str, &[Command])] = &[
         command!(".blobarray", "[on|off]", "Show setting, or set BLOB data display as byte arrays", set::blob_array),
         command!(".changes", "[on|off]", "Show setting, or set display of last insert ID after writes", set::changes),
         command!(".timer", "[on|off]", "Show setting, or set query timings on or off", set::timer),
-        command!(".output", "FILE", "Send output to FILE, or stdout if FILE is omitted", set::output),
-        command!(".once", "FILE", "Send only the next result to FILE, or to a program: |PROGRAM", set::once),
+        command!(".output", "[--raw] FILE", "Send output to FILE, or stdout if FILE is omitted", set::output),
+        command!(".once", "[--raw] FILE", "Send only the next result to FILE, or to a program: |PROGRAM", set::once),
         command!(".print", "[TEXT]", "Print TEXT", set::print),
     ]),
     ("Cluster", &[
         command!(".nodes", "[all]", "Show connection status of voting nodes. 'all' to show all nodes", async cluster::nodes),
         command!(".leader", "", "Show the current cluster leader", async cluster::leader),
         command!(".ready", "", "Show ready status for connected node", async cluster::ready),
-        command!(".status", "", "Show status and diagnostic information for connected node", async cluster::status),
+        command!(".status", "[KEY]", "Show status and diagnostic information for connected node", async cluster::status),
         command!(".stepdown", "[NODEID]", "Instruct the leader to stepdown, optionally specifying new Leader node", async cluster::stepdown),
         command!(".remove", "NODEID", "Remove node NODEID from the cluster", async cluster::remove),
         command!(".attest", "", "Compare the whole content of all nodes", async cluster::attest),
@@ -103,7 +103,7 @@ const GROUPS: &[(&str, &[Command])] = &[
         command!(".snapshot", "[TRAILINGLOGS]", "Request a Raft snapshot and log truncation on connected node", async cluster::snapshot),
         command!(".reap", "", "Request a snapshot reap on connected node", async cluster::reap),
         command!(".extensions", "", "Show loaded SQLite extensions", async cluster::extensions),
-        command!(".expvar", "", "Show expvar (Go runtime) information for connected node", async cluster::expvar),
+        command!(".expvar", "[KEY]", "Show expvar (Go runtime) information for connected node", async cluster::expvar),
         command!(".sysdump", "FILE", "Dump system diagnostics to FILE", async sysdump::sysdump),
     ]),
     ("This session", &[
@@ -122,7 +122,8 @@ pub(crate) fn all() -> impl Iterator<Item = &'static Command> + Clone {
 
 /// What `.help COMMAND` adds to the command's description.
 const EXAMPLES: &[(&str, &str)] = &[
-    (".undo", "the last write of any client, which may itself be an undo"),
+    (".undo", "at a prompt: this shell's last write, which may itself be an undo"),
+    (".undo --text 'DELETE FROM orders'", "the only write with this text; the other filters of .log work too"),
     (".undo 57", "write 57; later writes stay"),
     (".undo 57..90 --user ada", "Ada's writes in this range"),
     (".undo 57 --partial", "also if some of its rows have changed again; those stay"),
@@ -136,6 +137,9 @@ const EXAMPLES: &[(&str, &str)] = &[
     (".restore --at 14:02 orders --beside old_orders", "makes a second table instead"),
     (".import prices.csv prices", "creates the table if it doesn't exist"),
     (".export paid.csv SELECT * FROM orders WHERE paid", "writes this result as CSV"),
+    (".export --raw notes.csv notes", "doesn't escape texts that a spreadsheet would run as formulas"),
+    (".once --raw notes.csv", "doesn't escape texts that a spreadsheet would run as formulas"),
+    (".status store.raft", "only this part"),
     (".mode csv", "other modes include box, column, json, line, list and markdown"),
 ];
 

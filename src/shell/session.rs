@@ -1,6 +1,5 @@
 //! What the shell keeps between two lines: the connection, the settings, where results go, and whether anything failed.
 
-use std::fs::File;
 use std::io::{self, BufWriter, IsTerminal, Write};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -10,6 +9,7 @@ use terminal_size::{Height, Width};
 use crate::connection::client::Client;
 use crate::connection::results::{Sink, Spool, Value, Written};
 use crate::error::Error;
+use crate::output::file::OutputFile;
 use crate::output::measure::Measure;
 use crate::output::render::Writer;
 use crate::settings::Settings;
@@ -45,8 +45,7 @@ pub(crate) struct Session {
 /// Where results go.
 pub(crate) enum Target {
     Stdout,
-    /// A file, with the name that the user gave.
-    File(String, File),
+    File(OutputFile),
     /// A command line that is started for each result, and reads it.
     Program(String),
 }
@@ -167,14 +166,25 @@ impl Session {
 
     /// Prints results. `statements` is empty if the query is the shell's own.
     pub(crate) fn show(&mut self, spool: &mut Spool, statements: &[String]) -> Result<(), Error> {
-        let settings = self.settings.clone();
+        let formulas = self.file().and_then(|file| file.formulas.clone());
+        let settings = Settings { keeps_markup: self.file().is_some_and(|file| file.is_raw), ..self.settings.clone() };
         let mut measure = Measure::new(&settings);
         self.parse(spool, &mut measure)?;
         if measure.is_converted() && !std::mem::replace(&mut self.has_warned_of_conversion, true) {
             notice!("Dates and booleans may differ from what is stored: this node can only send them converted.");
         }
         let width = self.screen().map(|(width, _)| width);
-        self.write(measure.lines(width), |out| spool.parse(&mut Writer::new(out, width, measure).of(statements)))
+        self.write(measure.lines(width), |out| {
+            spool.parse(&mut Writer::new(out, width, measure).of(statements).escaping(formulas.as_deref()))
+        })
+    }
+
+    /// Returns the file that the next result goes to.
+    fn file(&self) -> Option<&OutputFile> {
+        match self.once.as_ref().unwrap_or(&self.target) {
+            Target::File(file) => Some(file),
+            Target::Stdout | Target::Program(_) => None,
+        }
     }
 
     /// Returns the size of the terminal in characters, if the next result goes there.
@@ -202,7 +212,7 @@ impl Session {
             let stdin = program.stdin.take().expect("it was asked for");
             let out: Box<dyn Write> = match target {
                 Target::Program(_) => Box::new(stdin),
-                Target::Stdout | Target::File(..) => Box::new(Screen::new(stdin)),
+                Target::Stdout | Target::File(_) => Box::new(Screen::new(stdin)),
             };
             let mut out = BufWriter::with_capacity(BUFFER, out);
             let written = write(&mut out).and_then(|()| Ok(out.flush()?));
@@ -218,7 +228,7 @@ impl Session {
         }
         let interrupts = self.interrupts.clone();
         let out: Box<dyn Write> = match target {
-            Target::File(_, file) => Box::new(file),
+            Target::File(output) => Box::new(&output.file),
             Target::Stdout | Target::Program(_) => stdout(),
         };
         let mut out = BufWriter::with_capacity(BUFFER, Interruptible { out, interrupts: &interrupts });

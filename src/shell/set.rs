@@ -1,10 +1,8 @@
 //! The commands that show and change the settings, and where results go.
 
-use std::fs::File;
-use std::path::Path;
-
 use crate::error::Error;
 use crate::names;
+use crate::output::file::OutputFile;
 use crate::session::{Session, Target};
 use crate::settings::{LEVELS, MODES, Settings, name_of};
 
@@ -81,6 +79,7 @@ pub(crate) fn once(session: &mut Session, argument: Option<&str>) -> Result<(), 
 
 /// Opens what an argument names: `stdout`, a file, or a program behind `|`.
 fn target(session: &Session, argument: &str) -> Result<Target, Error> {
+    let (is_raw, argument) = raw_option(argument)?;
     if argument == "stdout" {
         return Ok(Target::Stdout);
     }
@@ -91,9 +90,28 @@ fn target(session: &Session, argument: &str) -> Result<Target, Error> {
         }
         return Ok(Target::Program(command.trim().into()));
     }
-    let name = names::only(argument);
-    let file = File::create(&name).map_err(Error::file("open", Path::new(&name)))?;
-    Ok(Target::File(name, file))
+    OutputFile::create(names::only(argument), is_raw).map(Target::File)
+}
+
+/// Fails if `--raw` stands at the end of an argument, where it would be a part of a file's name, or a comment in SQL.
+pub(crate) fn refuse_late_raw(argument: &str) -> Result<(), Error> {
+    match argument.trim().ends_with(" --raw") {
+        true => Err(Error::Usage("--raw goes before the name of the file".into())),
+        false => Ok(()),
+    }
+}
+
+/// Returns whether an argument begins with `--raw`, and the rest of it.
+fn raw_option(argument: &str) -> Result<(bool, &str), Error> {
+    refuse_late_raw(argument)?;
+    if !argument.trim_start().starts_with("--") {
+        return Ok((false, argument));
+    }
+    match names::first(argument.trim_start()) {
+        (name, _) if name != "--raw" => Err(Error::Usage(format!("unknown option {name}; there is only --raw"))),
+        (_, "") => Err(Error::Usage("please specify an output file after --raw".into())),
+        (_, rest) => Ok((true, rest)),
+    }
 }
 
 /// Prints a text to where results go.
@@ -106,7 +124,7 @@ pub(crate) fn show(session: &mut Session, _argument: Option<&str>) -> Result<(),
     let settings = &session.settings;
     let output = match &session.target {
         Target::Stdout => "stdout".to_string(),
-        Target::File(name, _) => name.clone(),
+        Target::File(file) => file.name.clone(),
         Target::Program(command) => format!("|{command}"),
     };
     let text = format!(

@@ -10,6 +10,8 @@ pub(crate) struct Settings {
     pub force_writes: bool,
     /// Whether tables and CSV begin with the names of the columns.
     pub headers: bool,
+    /// Whether Markdown in values is left to the renderer. `--raw` sets this for one file.
+    pub keeps_markup: bool,
     pub mode: Mode,
     /// The text for NULL. `None`: the mode's default.
     pub null: Option<String>,
@@ -30,6 +32,7 @@ impl Default for Settings {
             consistency: Consistency::default(),
             force_writes: false,
             headers: true,
+            keeps_markup: false,
             mode: Mode::default(),
             null: None,
             recovery_point: None,

@@ -49,6 +49,9 @@ pub enum Error {
     /// A request that rqlite would run was refused as a whole. None of its statements has had an effect.
     #[error("{0}")]
     Refused(String),
+    /// A dump was asked for a table that doesn't exist.
+    #[error("{0}")]
+    NoSuchTable(#[source] io::Error),
     /// Other writes changed the data that a transaction had read, before it could commit. Nothing was written.
     #[error(
         "conflict: another write has changed what this transaction has read; {}, so run it again",

@@ -6,6 +6,7 @@ pub mod consistency;
 pub mod execute;
 pub mod freshness;
 pub(crate) mod line;
+pub(crate) mod local_time;
 pub mod memory;
 pub mod precheck;
 pub(crate) mod proposer;

@@ -252,7 +252,7 @@ fn request(body: impl Read, may_read: bool) -> io::Result<Request> {
             WireValue::Blob(blob) => command::Value::Blob(blob),
             WireValue::Text(text) => command::Value::Text(text),
         });
-        Parameter { value, name }
+        Parameter { value, name, is_spelled: false }
     };
     let text = |WireStatement { sql, parameters, is_query }| Text {
         sql,

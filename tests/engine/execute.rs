@@ -92,7 +92,7 @@ fn texts_of_several_statements() {
     }
     check(&["INSERT INTO t(v) VALUES (1); INSERT INTO t(v) VALUES (2)"], "2/1", "2");
     check(&["INSERT INTO t(v) VALUES (1);  \n"], "1/1", "1");
-    check(&["INSERT INTO t(v) VALUES (1); -- done"], "0/0", "1");
+    check(&["INSERT INTO t(v) VALUES (1); -- done"], "1/1", "1");
     check(
         &["INSERT INTO t(v) VALUES (1); nonsense; INSERT INTO t(v) VALUES (2)"],
         "near \"nonsense\": syntax error",
@@ -142,7 +142,11 @@ fn parameters() {
     check(insert, vec![], "not enough args to execute query: want 2 got 0");
     check("INSERT INTO t VALUES (:a, $b + @a) RETURNING *", vec![named("b", 3), named("a", 2), integer(9)], "[2,12]");
     check("INSERT INTO t VALUES (:a, :a) RETURNING *", vec![named("a", 2)], "[2,2]");
-    check("INSERT INTO t VALUES (:a, :c) RETURNING *", vec![named("a", 2), named("b", 3)], "[2,NULL]");
+    check(
+        "INSERT INTO t VALUES (:a, :c) RETURNING *",
+        vec![named("a", 2), named("b", 3)],
+        "the statement got no argument for its parameter :c",
+    );
     check("SELECT ?", vec![named(":n", 2)], "name \":n\" does not begin with a letter");
     check("INSERT INTO t(v) VALUES (?); INSERT INTO t(v) VALUES (?) RETURNING v", vec![integer(4), integer(5)], "[5]");
     // `got` counts the arguments of the whole text, also those that an earlier statement has used.
@@ -159,8 +163,8 @@ fn reads() {
         assert_eq!(read(reader, sqls), want, "{sqls:?}");
     };
     check(&["SELECT 1; SELECT v FROM t"], "v:Integer(7)");
-    check(&["INSERT INTO t(v) VALUES (8); SELECT count(*) n FROM t"], "n:Integer(1)");
-    check(&["SELECT 1; -- c"], ":");
+    check(&["INSERT INTO t(v) VALUES (8); SELECT count(*) n FROM t"], "attempt to change database via query operation");
+    check(&["SELECT 1; -- c"], "1:Integer(1)");
     check(&["", ";"], ":");
     check(&["nonsense", "SELECT v FROM t"], "near \"nonsense\": syntax error; v:Integer(7)");
     check(&["DELETE FROM t"], "attempt to change database via query operation");

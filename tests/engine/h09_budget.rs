@@ -180,7 +180,7 @@ fn an_endless_statement_of_a_loaded_text_has_an_end() {
 fn planning_for_new_values_is_not_charged() {
     const SQL: &str = "INSERT INTO t SELECT a.v FROM t a JOIN t b ON a.v = b.v WHERE a.rowid < 0 AND a.v = ?";
     let mut node = node();
-    let large = Parameter { value: Some(Value::Blob(vec![0; 3 << 20].into())), name: String::new() };
+    let large = Parameter { value: Some(Value::Blob(vec![0; 3 << 20].into())), name: String::new(), is_spelled: false };
     let mut run = |value: Parameter| {
         show(
             &node

@@ -261,6 +261,7 @@ fn what_clients_get_for_pragmas() {
         match answer.as_str() {
             ":" => "nothing".to_string(),
             answer if answer.contains("refused") => "refused".into(),
+            answer if answer.contains("would end with") || answer.contains("can't turn") => "refused at the end".into(),
             answer if answer.starts_with("attempt") => "refused as a write".into(),
             _ => "a value".into(),
         }

@@ -374,7 +374,7 @@ pub fn statement(sql: &str, parameters: Vec<Parameter>) -> Statement {
 }
 
 pub fn integer(value: i64) -> Parameter {
-    Parameter { value: Some(command::Value::Integer(value)), name: String::new() }
+    Parameter { value: Some(command::Value::Integer(value)), name: String::new(), is_spelled: false }
 }
 
 pub fn named(name: &str, value: i64) -> Parameter {

@@ -42,6 +42,30 @@ fn what_is_printed_and_the_exit_code() {
 }
 
 #[test]
+fn a_time_needs_a_zone_on_a_machine_that_is_not_in_utc() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::create_dir(directory.path().join("store")).unwrap();
+    let refusal = "2020-01-01T14:03 has no time zone, and this machine isn't in UTC; \
+                   give -at 2020-01-01T14:03:00+05:00 for local time, or -at 2020-01-01T14:03:00Z for UTC";
+    let said = |zone: &str, at: &str, line: &str| {
+        let mut command = Command::new(programs::rqlited());
+        command.current_dir(&directory).env("TZ", zone).args(["-at", at]).args(line.split(' '));
+        let output = command.output().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{line}");
+        String::from_utf8(output.stderr).unwrap()
+    };
+    let restore = "-restore-from store new.db";
+    for line in [restore, "-restore-from store -query VALUES(1)", "-auto-restore store data"] {
+        let said = said("XXX-5", "2020-01-01T14:03", line);
+        assert!(said.contains(refusal), "{line}: {said}");
+    }
+    for (zone, at) in [("UTC0", "2020-01-01T14:03"), ("XXX-5", "2020-01-01T14:03+05:00"), ("XXX-5", "10m")] {
+        let said = said(zone, at, restore);
+        assert!(said.contains("there is no log archive"), "{zone} {at}: {said}");
+    }
+}
+
+#[test]
 fn a_node_starts_with_the_flags_that_tools_pass() {
     let directory = tempfile::tempdir().unwrap();
     let flags = [

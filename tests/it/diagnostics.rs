@@ -259,12 +259,12 @@ fn what_belongs_to_clusters_answers_truly_for_one_node() {
         );
         assert_eq!(got.headers()["access-control-allow-origin"], "https://example.com");
     };
-    check("DELETE", "/remove", r#"{"id":"2"}"#, 200, "");
+    check("DELETE", "/remove", r#"{"id":"2"}"#, 404, "no node has the id 2\n");
     check("DELETE", "/remove", r#"{"id":"1"}"#, 500, "need at least one voter in configuration: {[]}\n");
     check("DELETE", "/remove", r#"{"id":"1","x":"y"}"#, 400, "");
     check("DELETE", "/remove", "nope", 400, "");
     check("GET", "/remove", "", 405, "");
-    check("POST", "/leader", "", 200, "");
+    check("POST", "/leader", "", 500, "stepdown: cannot find peer\n");
     check("POST", "/leader?wait", "", 500, "stepdown: cannot find peer\n");
     check("POST", "/leader", r#"{"id":"1"}"#, 500, "stepdown: cannot step down to the current Leader\n");
     check("POST", "/leader", r#"{"id":"2"}"#, 500, "stepdown: node not found in cluster\n");

@@ -188,8 +188,6 @@ fn some_tables_come_with_what_belongs_to_them_only() {
     // The table is still there, so nothing of its dump may be added to it.
     let answer = setup.node.post("/db/load", dump(&setup.node, "&tables=f")).text();
     assert!(answer.contains("already exists"), "{answer}");
-    assert_eq!(dump(&setup.node, "&tables=a,nosuch"), dump(&setup.node, "&tables=a"));
-    setup.node.expect_log("table \"nosuch\", which doesn't exist");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! `rqlite`.
 
 use harness::cluster::Cluster;
-use harness::node::{Node, get, write_config};
+use harness::node::{Node, write_config};
 use serde_json::{Value, json};
 
 /// A part of a message, its name in text, and its target in JSON.
@@ -14,7 +14,7 @@ const LINES: [(&str, &str, &str); 8] = [
     ("forming a new cluster", "cluster", "rqlite::cluster::form"),
     ("starting upload to", "auto", "rqlite::auto::backups"),
     ("delivering changes of rows", "cdc", "rqlite::cdc::deliver"),
-    ("a dump was asked for table", "db", "rqlite::db::dump::selection"),
+    ("gets new checksums", "db", "rqlite::db::database::start"),
     ("refused a request to", "http", "rqlite::http::origin"),
 ];
 
@@ -58,7 +58,9 @@ fn log(format: &str) -> String {
     let mut node = Node::new(directory.path(), &flags);
     node.start();
     node.execute("CREATE TABLE t(a)");
-    get(&node, "/db/backup?fmt=sql&tables=missing");
+    node.stop();
+    std::fs::remove_file(directory.path().join("data/db/1.sqlite-sums")).unwrap();
+    node.start();
     let from_a_page = [("Origin", "http://other.example"), ("Content-Type", "text/plain")];
     node.request("POST", "/db/execute", &from_a_page, b"DROP TABLE t".to_vec());
     node.wait_until(|node| LINES.iter().all(|(message, ..)| node.log().contains(message)));

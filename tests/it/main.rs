@@ -125,6 +125,7 @@ mod rqlite_examples;
 mod schedule;
 mod shared_stores;
 mod shell;
+mod slips;
 mod standby;
 mod store_differences;
 mod streams;

@@ -43,8 +43,8 @@ fn what_another_write_of_the_range_has_changed_again_is_a_conflict() {
     let first = mistake(&node, "UPDATE t SET price = 777");
     let last = mistake(&node, "UPDATE t SET price = 5 WHERE name = 'b'");
     let request = format!("write={first}..{last}&text=777");
-    assert!(restore(&node, &format!("{request}&complete")).unwrap_err().contains("a row of t would stay"));
-    assert_eq!(restore(&node, &request).unwrap()["complete"], false);
+    assert!(restore(&node, &request).unwrap_err().contains("a row of t would stay"));
+    assert_eq!(restore(&node, &format!("{request}&partial")).unwrap()["complete"], false);
     assert_eq!(value(&node, "SELECT group_concat(price) FROM t"), "1,5");
 }
 
@@ -82,6 +82,6 @@ fn a_delete_that_is_undone_casts_no_doubt_on_rowids() {
     let first = mistake(&node, "UPDATE /* job */ t SET price = 0");
     node.execute("UPDATE t SET stock = 7");
     let last = mistake(&node, "DELETE /* job */ FROM t WHERE id = 1");
-    restore(&node, &format!("write=recent/{first}..recent/{last}&text=job&complete")).unwrap();
+    restore(&node, &format!("write=recent:{first}..recent:{last}&text=job&complete")).unwrap();
     assert_eq!(node.query("SELECT price, stock FROM t"), [json!([1, 7]), json!([2, 7])]);
 }

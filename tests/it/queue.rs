@@ -1,9 +1,11 @@
 //! Queued writes: when a batch is written, and what is still written when a node stops.
 
+use harness::cluster::Cluster;
 use harness::node::{Answer, Node};
 use serde_json::json;
 
 const QUEUE: &str = "/db/execute?queue";
+const WAIT: &str = "/db/execute?queue&wait";
 
 fn node(flags: &[&str]) -> Node {
     let node = Node::started(flags);
@@ -15,6 +17,14 @@ fn node(flags: &[&str]) -> Node {
 fn accepted(answer: &Answer) -> i64 {
     assert_eq!(answer.status, 200, "{}", answer.text());
     answer.json()["sequence_number"].as_i64().unwrap()
+}
+
+#[track_caller]
+fn error(answer: &Answer) -> String {
+    accepted(answer);
+    let json = answer.json();
+    assert_eq!(json["error"], json["results"][0]["error"]);
+    json["error"].as_str().unwrap().into()
 }
 
 fn insert(value: i64) -> String {
@@ -29,7 +39,7 @@ fn a_batch_is_written_when_it_is_full_in_the_order_of_its_numbers() {
     assert_eq!(node.query("SELECT a FROM t"), Vec::<serde_json::Value>::new());
 
     // This statement fails, but the rest of its batch is written.
-    assert_eq!(accepted(&node.post("/db/execute?queue&wait", r#"["INSERT INTO nowhere VALUES(1)"]"#)), first + 2);
+    assert_eq!(error(&node.post(WAIT, r#"["INSERT INTO nowhere VALUES(1)"]"#)), "no such table: nowhere");
     assert_eq!(node.query("SELECT a FROM t ORDER BY rowid"), [json!([3]), json!([1])]);
     let status = node.request("GET", "/status?key=http.queue._default", &[], Vec::new());
     let last = first + 2;
@@ -45,7 +55,9 @@ fn a_batch_is_written_when_it_is_full_in_the_order_of_its_numbers() {
 fn a_batch_that_is_a_transaction_is_all_or_nothing() {
     let node = node(&["-write-queue-tx", "-write-queue-timeout=1h", "-write-queue-batch-size=2"]);
     accepted(&node.post(QUEUE, insert(1)));
-    accepted(&node.post("/db/execute?queue&wait", insert(1)));
+    assert_eq!(error(&node.post(WAIT, insert(1))), "UNIQUE constraint failed: t.a");
+    accepted(&node.post(QUEUE, r#"["INSERT INTO nowhere VALUES(1)"]"#));
+    assert!(error(&node.post(WAIT, insert(1))).starts_with("nothing was written, because another queued request"));
     assert_eq!(node.query("SELECT a FROM t"), Vec::<serde_json::Value>::new());
     accepted(&node.post(QUEUE, insert(1)));
     accepted(&node.post("/db/execute?queue&wait", insert(2)));
@@ -84,4 +96,17 @@ fn what_could_never_be_written_is_refused() {
     assert_eq!((refused.status, refused.text().as_str()), (400, "invalid JSON body\n"));
     assert_eq!(node.post(QUEUE, "[]").text(), "no statements\n");
     accepted(&node.post("/db/execute?queue&wait", "[]"));
+}
+
+#[test]
+fn a_client_that_waits_at_a_follower_gets_only_its_own_error() {
+    let cluster = Cluster::form_with(2, &["-write-queue-timeout=1h", "-write-queue-batch-size=2"]);
+    let node = cluster.follower();
+    node.execute("CREATE TABLE t(a UNIQUE)");
+    accepted(&node.post(QUEUE, r#"["INSERT INTO nowhere VALUES(1)"]"#));
+    accepted(&node.post(WAIT, insert(1)));
+    let both = r#"["INSERT INTO t VALUES(2)", "INSERT INTO t VALUES(1)"]"#;
+    let failed = node.post("/db/execute?queue&wait&transaction", both);
+    assert_eq!(error(&failed), "statement 2: UNIQUE constraint failed: t.a");
+    assert_eq!(node.query("SELECT a FROM t"), [json!([1])]);
 }

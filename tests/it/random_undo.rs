@@ -199,7 +199,7 @@ impl<'a> Case<'a> {
             );
             if answer.status == 200 { answer.json() } else { json!({"refusal": answer.text()}) }
         };
-        let answer = restore(&format!("write={name}"));
+        let answer = restore(&format!("write={name}&partial"));
         let result = self.state("result");
         let what = format!("{what}: {:.600}", answer.to_string());
         let same = |got: &Lines, want: &Lines, why: &str| {
@@ -232,7 +232,7 @@ impl<'a> Case<'a> {
             same(&result.visible(), &unmistaken, "it is not as if the mistake had never been made");
         }
         if let Some(undo) = answer["undo"].as_str() {
-            let again = restore(&format!("write={name}"));
+            let again = restore(&format!("write={name}&partial"));
             assert!(again["index"].is_null(), "{what}: a second request has written too: {again}");
             let undone = restore(undo.split_once('?').unwrap().1);
             assert!(undone["complete"] == true, "{what}: its undo: {undone}");

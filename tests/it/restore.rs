@@ -102,7 +102,7 @@ fn the_rows_of_a_wrong_write_come_back_and_nothing_later_is_lost() {
 
     // The restore is a write like any other, and so is its undo.
     node.execute("UPDATE orders SET customer = 'Ava' WHERE id = 3");
-    let undone = undo(&node, &answer);
+    let undone = done(&node.post(&format!("{}&partial", answer["undo"].as_str().unwrap()), ""));
     assert_eq!(counts(&undone), [0, 1, 0, 1]);
     assert_eq!(node.query(ORDERS), [json!([2, "Bo"]), json!([3, "Ava"]), json!([4, "Cleo"]), json!([5, "Dan"])]);
     undo(&node, &undone);
@@ -125,7 +125,7 @@ fn a_large_table_comes_back_beside_new_rows() {
     node.execute("DELETE FROM items");
     node.execute("INSERT INTO items VALUES(7, 'new', 7)");
     let deleted = write(&node, "delete");
-    let answer = done(&restore(&node, &format!("write={deleted}")));
+    let answer = done(&restore(&node, &format!("write={deleted}&partial")));
     assert_eq!(counts(&answer), [20001, 0, 0, 1]);
     assert_eq!(node.query("SELECT count(*) FROM items"), [json!([20002])]);
     let undone = undo(&node, &answer);
@@ -137,7 +137,7 @@ fn a_large_table_comes_back_beside_new_rows() {
     node.execute("INSERT INTO orders(customer) VALUES('Eve')");
     done(&restore(&node, &format!("write={dropped}")));
     assert_eq!(node.query("SELECT what FROM items"), [json!(["new"])]);
-    done(&restore(&node, &format!("write={deleted}")));
+    done(&restore(&node, &format!("write={deleted}&partial")));
     node.execute("DELETE FROM items WHERE id = 7");
     node.execute("INSERT INTO items VALUES(7, printf('%0500d', 5), 5)");
     assert_eq!(node.query(sum), before);

@@ -270,8 +270,7 @@ fn local_times_are_replayed_in_the_zone_of_the_machine() {
     let mut node = rqlite.killed();
     node.set_env("TZ", "CST-8");
     node.start();
-    node.execute(sql);
-    assert_eq!(node.query("SELECT group_concat(time(v)) FROM t"), [json!(["08:00:00,08:00:00,00:00:00"])]);
+    assert_eq!(node.query("SELECT group_concat(time(v)) FROM t"), [json!(["08:00:00,08:00:00"])]);
 }
 
 #[test]

@@ -38,7 +38,7 @@ fn a_part_is_never_undone_in_silence() {
     let transfer = mistake(&node, "UPDATE accounts SET balance = 5");
     node.execute("UPDATE accounts SET balance = 7 WHERE name = 'Bo'");
     let balances = || value(&node, "SELECT group_concat(balance) FROM accounts");
-    let refusal = restore(&node, &format!("write={transfer}&complete")).unwrap_err();
+    let refusal = restore(&node, &format!("write={transfer}")).unwrap_err();
     assert!(refusal.starts_with("nothing was changed: a row of accounts would stay as it is, because it was changed"));
     let shown = get(&node, &format!("/db/compare?write={transfer}")).json();
     let agreed = format!("write={transfer}&accept={}", shown["conflicts"].as_str().unwrap());
@@ -54,6 +54,32 @@ fn a_part_is_never_undone_in_silence() {
         assert_eq!((&answer["complete"], &answer["tables"][0]["kept_rows"]), (&json!(false), &kept));
     }
     assert_eq!(balances(), "10,7");
+}
+
+#[test]
+fn a_value_that_others_have_changed_back_is_a_conflict() {
+    for (later, is_conflict) in [("stock + 1", true), ("stock", false)] {
+        let node = Node::started(&[]);
+        node.execute("CREATE TABLE products(stock); CREATE TABLE orders(a); INSERT INTO products VALUES(10)");
+        let order = mistake(&node, "INSERT INTO orders VALUES(1); UPDATE products SET stock = stock - 1");
+        node.execute(&format!("UPDATE products SET stock = {later}"));
+        let undone = restore(&node, &format!("write={order}"));
+        assert_eq!(undone.is_err(), is_conflict, "{undone:?}");
+        assert_eq!(
+            node.query("SELECT stock, (SELECT count(*) FROM orders) FROM products"),
+            [json!([10, u8::from(is_conflict)])]
+        );
+    }
+}
+
+#[test]
+fn a_recovery_point_is_not_the_number_of_a_write() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t(a)");
+    node.execute("INSERT INTO t VALUES(1)");
+    node.execute("INSERT INTO t VALUES(2)");
+    let refusal = restore(&node, &format!("write={}", last_write(&node)["before"].as_str().unwrap())).unwrap_err();
+    assert!(refusal.contains("is a recovery point, not the number of a write"), "{refusal}");
 }
 
 #[test]
@@ -80,7 +106,7 @@ fn a_table_is_restored_beside_one_that_cannot_go_back() {
 
 #[test]
 fn a_request_that_comes_again_leaves_newer_rows_alone() {
-    let node = Node::started(&[]);
+    let mut node = Node::started(&[]);
     node.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, a)");
     let request = format!("write={}", mistake(&node, "INSERT INTO t(a) VALUES('x')"));
     let undo = restore(&node, &request).unwrap()["index"].take();
@@ -90,8 +116,10 @@ fn a_request_that_comes_again_leaves_newer_rows_alone() {
     restore(&node, &format!("write={undo}")).unwrap();
     let undo = restore(&node, &request).unwrap()["index"].take();
     node.execute("INSERT INTO t(a) VALUES('x')");
+    node.stop();
+    node.start();
     for name in
-        [request.clone(), request.replace('=', "=recent/"), format!("{request}.1"), format!("{request}&table=t")]
+        [request.clone(), request.replace('=', "=recent:"), format!("{request}.1"), format!("{request}&table=t")]
     {
         assert!(
             restore(&node, &name).unwrap_err().contains(&format!("write {undo} has undone this write already")),
@@ -123,7 +151,7 @@ fn rows_only_come_back_to_a_changed_parent_if_nothing_was_deleted() {
         node.execute("INSERT INTO p VALUES(1, 'Ada'); INSERT INTO c VALUES(1)");
         let deleted = mistake(&node, "DELETE FROM c");
         node.execute(later);
-        assert_eq!(restore(&node, &format!("write={deleted}")).unwrap()["complete"], is_complete, "{later}");
+        assert_eq!(restore(&node, &format!("write={deleted}&partial")).unwrap()["complete"], is_complete, "{later}");
     }
 }
 
@@ -242,7 +270,7 @@ fn a_large_undo_finishes_while_others_write_the_same_values() {
             })
             .count()
         });
-        let answer = restore(leader, &format!("write={drafted}"));
+        let answer = restore(leader, &format!("write={drafted}&partial"));
         is_over.store(true, Ordering::Relaxed);
         (answer.unwrap(), others.join().unwrap())
     });

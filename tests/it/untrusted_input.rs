@@ -146,7 +146,7 @@ fn a_password_on_the_command_line_is_shown_nowhere() {
     for text in shown {
         assert!(!text.contains("geheim"), "{text}");
     }
-    assert!(status("/debug/pprof/cmdline").contains("-cdc-config\0http://***@127.0.0.1:1/x"));
+    assert!(status("/debug/pprof/cmdline").contains("-cdc-config\0http://***@127.0.0.1:1/***"));
 }
 
 /// The same texts as in `src/base/escape.rs`, as far as a statement can contain them.
@@ -202,8 +202,9 @@ fn an_export_for_spreadsheets_has_no_formulas() {
         assert!(exported.unwrap().status.success());
         fs::read_to_string(&file).unwrap()
     };
-    assert_eq!(export(""), "@name,number,text\n=1+1,-5,a=b\n");
-    assert_eq!(export("--no-formulas "), "'@name,number,text\n'=1+1,-5,a=b\n");
+    assert_eq!(export(""), "\"'@name\",number,text\n\"'=1+1\",-5,a=b\n");
+    assert_eq!(export("--no-formulas "), export(""));
+    assert_eq!(export("--raw "), "@name,number,text\n=1+1,-5,a=b\n");
 }
 
 #[test]

@@ -186,6 +186,66 @@ fn an_export_has_the_stored_values() {
 }
 
 #[test]
+fn escaped_formulas_come_back_as_they_were() {
+    let node = Node::start();
+    let directory = tempfile::tempdir().unwrap();
+    let run = |commands: &[&str]| run_exact(directory.path(), node.address, commands, "");
+    run(&[
+        "CREATE TABLE t(id INTEGER, \"@text\" TEXT, mixed)",
+        "INSERT INTO t VALUES(1, '=1+1', -5), (2, '-5', '-5'), (3, '+49 171', -1.5), (4, '''=1', '-1,5'),
+            (5, ' @a, \"b\"', 'x'), (6, char(9), NULL), (7, '''s', 7)",
+    ]);
+    let ways: [&[&str]; 3] = [
+        &[".export t.csv t"],
+        &[".mode csv", ".once t.csv", "SELECT id, \"@text\" FROM t"],
+        &[".mode tabs", ".output t.csv", "SELECT id, \"@text\" FROM t"],
+    ];
+    for (at, (commands, (count, columns))) in
+        ways.into_iter().zip([(9, "*"), (7, "id, \"@text\""), (7, "id, \"@text\"")]).enumerate()
+    {
+        let said = run(commands).stderr;
+        assert!(said.starts_with(&format!("t.csv: {count} cells escaped")) && said.contains("--raw"), "{said}");
+        let same = format!("SELECT count(*) FROM (SELECT {columns} FROM t INTERSECT SELECT * FROM back{at})");
+        let ran = run(&[&format!(".import t.csv back{at}"), ".mode list", &same]);
+        assert_eq!(ran.stdout, "7 rows imported\ncount(*)\n7\n", "{commands:?}: {}", ran.stderr);
+        assert!(ran.stderr.contains(&format!("unescaped: {count} cells")), "{}", ran.stderr);
+    }
+}
+
+#[test]
+fn a_raw_export_has_the_exact_texts() {
+    let node = Node::start();
+    let directory = tempfile::tempdir().unwrap();
+    let export = |arguments: &str, name: &str, rows: &str| {
+        let command = format!(".export {arguments} {name} SELECT column1 AS a FROM (VALUES {rows})");
+        let said = run_exact(directory.path(), node.address, &[&command], "").stderr;
+        (fs::read_to_string(directory.path().join(name)).unwrap(), said)
+    };
+    assert_eq!(
+        export("--raw", "a.csv", "('=1'), ('-5'), ('''=1')"),
+        ("a\n\"=1\"\n\"-5\"\n'=1\n".into(), String::new())
+    );
+    let (text, said) = export("--raw", "a.csv", "('''=1,2')");
+    assert!(text == "a\n\"'=1,2\"\n" && said.contains("lose an apostrophe"), "{text}{said}");
+    assert_eq!(export("--raw", "a.md", "('<b>')").0, "| a   |\n|-----|\n| <b> |\n");
+    assert_eq!(export("", "a.md", "('<b>')").0, "| a         |\n|-----------|\n| &lt;b&gt; |\n");
+    assert_eq!(export("", "a.jsonl", "('=1')"), ("{\"a\":\"=1\"}\n".into(), String::new()));
+}
+
+#[test]
+fn exported_json_keeps_columns_with_the_same_name() {
+    let node = Node::start();
+    let directory = tempfile::tempdir().unwrap();
+    let export = ".export a.jsonl SELECT 1 a, 2 a, 3 a, 4 a, 5 a, 6 a, 7 a, 8 A;";
+    for commands in [&[export][..], &["BEGIN", export, "ROLLBACK"]] {
+        let ran = run_exact(directory.path(), node.address, commands, "");
+        assert_eq!(ran.code, 0, "{}", ran.stderr);
+        let text = fs::read_to_string(directory.path().join("a.jsonl")).unwrap();
+        assert_eq!(text.trim_end(), r#"{"a:1":1,"a:2":2,"a:3":3,"a:4":4,"a:5":5,"a:6":6,"a":7,"A":8}"#);
+    }
+}
+
+#[test]
 fn a_backup_is_verified_before_it_replaces_another() {
     let node = Node::start();
     let directory = tempfile::tempdir().unwrap();

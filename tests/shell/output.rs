@@ -91,3 +91,38 @@ fn results_go_where_people_send_them() {
     assert!(ran.stderr.contains("a script can't start programs"), "{}", ran.stderr);
     assert!(!path.join("started").exists());
 }
+
+#[test]
+fn only_files_get_escaped_formulas() {
+    let stub = Stub::start(|_| Reply::ok(r#"{"results":[{"columns":["a","b"],"values":[["=1",-5]]}]}"#));
+    let directory = tempfile::tempdir().unwrap();
+    let run = |commands: &[&str]| {
+        run_exact(directory.path(), stub.address, &[&[".mode csv", ".headers off"], commands].concat(), "")
+    };
+    let file = || fs::read_to_string(directory.path().join("a.csv")).unwrap();
+
+    let ran = run(&[".output a.csv", "SELECT 1", "SELECT 1", ".output", "SELECT 1"]);
+    let said = "a.csv: 2 cells escaped with an apostrophe, so that a spreadsheet runs no formula; --raw writes cells exactly\n";
+    assert_eq!((ran.stdout.as_str(), ran.stderr.as_str()), ("=1,-5\n", said));
+    assert_eq!(file(), "\"'=1\",-5\n".repeat(2));
+
+    let ran = run(&[".once --raw a.csv", "SELECT 1", ".once |cat", "SELECT 1", ".once /dev/stdout", "SELECT 1"]);
+    assert_eq!((ran.stdout.as_str(), ran.stderr.as_str()), ("=1,-5\n=1,-5\n", ""));
+    assert_eq!(file(), "=1,-5\n");
+
+    assert_eq!(run(&[".once --rwa a.csv"]).stderr, "ERR! unknown option --rwa; there is only --raw\n");
+    assert_eq!(run(&[".output --raw"]).stderr, "ERR! please specify an output file after --raw\n");
+}
+
+#[test]
+fn status_follows_a_path() {
+    let stub = Stub::start(|_| Reply::ok(r#"{"store":{"raft":{"term":2},"dir":"/x"}}"#));
+    let directory = tempfile::tempdir().unwrap();
+    let run = |command: &str| {
+        let ran = run_exact(directory.path(), stub.address, &[command], "");
+        (ran.code, ran.stdout)
+    };
+    assert_eq!(run(".status store.raft"), (0, "store.raft:\n  term: 2\n".into()));
+    assert_eq!(run(".status store.typo"), (1, String::new()));
+    assert_eq!(run(".expvar typo"), (1, String::new()));
+}

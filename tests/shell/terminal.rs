@@ -307,13 +307,35 @@ fn time_travel_at_a_terminal() {
     terminal.types(".restore orders", "Type restore to continue: ");
     terminal.types("restore", "To undo this: .undo 57");
     terminal.shows_prompt();
-    assert!(stub.requests().contains("POST /db/restore?at=x%2F8&table=orders "), "{}", stub.requests());
+    assert!(stub.requests().contains("POST /db/restore?at=x%2F8&table=orders&complete "), "{}", stub.requests());
     for word in ["undo", "restore"] {
         terminal.types(".undo 56", "Type undo to continue: ");
         terminal.types(word, "To undo this: .undo 57");
         terminal.shows_prompt();
     }
     terminal.exits();
+}
+
+#[test]
+fn undo_offers_the_last_write_of_this_shell() {
+    let directory = tempfile::tempdir().unwrap();
+    let node = Node::start_with(&[]);
+    let other = |lines: &str| run(directory.path(), node.address, &[], lines).stdout;
+    other("CREATE TABLE t(a)");
+    let mut terminal = Terminal::start(directory.path(), node.address, (24, 200), &[]);
+    terminal.types(".undo", "somebody else's");
+    terminal.shows("Type undo to continue: ");
+    terminal.types("no", "nothing was changed");
+    terminal.shows_prompt();
+    terminal.types("INSERT INTO t VALUES('mine');", "1 row affected");
+    terminal.shows_prompt();
+    other("INSERT INTO t VALUES('theirs')");
+    terminal.types(".undo", "The last write of this shell");
+    terminal.shows("Type undo to continue: ");
+    terminal.types("undo", "Done.");
+    terminal.shows_prompt();
+    terminal.exits();
+    assert_eq!(other(".mode list\nSELECT a FROM t"), "a\ntheirs\n");
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn the_shell_waits_until_a_recovery_point_is_restored() {
             ))
         }
         "/db/compare?write=9" => Reply::ok(r#"{"tables":[{"name":"a"}]}"#),
-        "/db/restore?at=x%2F8&table=a&table=b+c" => {
+        "/db/restore?at=x%2F8&table=a&table=b+c&complete" => {
             Reply::ok(r#"{"index":57,"tables":[{"name":"a","changed":1}],"undo":"/db/restore?write=57"}"#)
         }
         _ => Reply::ok(r#"{"results":[{"columns":["1"],"types":["integer"],"values":[[1]]}]}"#),
@@ -140,17 +140,25 @@ fn an_older_node_has_no_time_travel() {
 }
 
 #[test]
-fn undo_takes_the_last_write_that_has_not_failed() {
+fn without_a_prompt_undo_takes_only_a_write_that_is_named() {
     let directory = tempfile::tempdir().unwrap();
     let node = Node::start_with(&[]);
     let shell = |lines: &str| run(directory.path(), node.address, &[], lines).stdout;
-    assert!(shell(".undo").contains("no recent write"));
-    shell(
-        "CREATE TABLE t(a NOT NULL)\nINSERT INTO t VALUES (7)\nDELETE FROM t WHERE a = 7\nINSERT INTO t VALUES (NULL)",
-    );
-    let printed = shell(".undo\n.mode list\nSELECT a FROM t");
+    shell("CREATE TABLE t(a NOT NULL)\nINSERT INTO t VALUES (7)\nDELETE FROM t WHERE a = 7\nDELETE FROM t WHERE b = 7");
+    for (command, why) in [
+        (".undo", "needs the number of a write"),
+        (".undo --partial", "needs the number of a write"),
+        (".undo --help", "--help is no option"),
+        (".undo --text 7", "several writes match"),
+        (".undo --text UPDATE", "no write matches"),
+    ] {
+        let printed = shell(command);
+        assert!(printed.contains("ERR! line 1: nothing was changed") && printed.contains(why), "{command}: {printed}");
+    }
+    // The write that has failed doesn't count.
+    let printed = shell(".undo --text 'delete from t'\n.mode list\nSELECT a FROM t");
     assert!(printed.contains("DELETE FROM t") && printed.ends_with("a\n7\n"), "{printed}");
     let write = printed.split("To undo this: .undo ").nth(1).unwrap().lines().next().unwrap();
-    assert!(shell(&format!(".undo {write}\n.mode list\nSELECT count(*) FROM t")).ends_with("\n0\n"));
-    assert!(shell(".help undo").starts_with(".undo [INDEX]\n"));
+    assert!(shell(&format!(".undo --partial {write}\n.mode list\nSELECT count(*) FROM t")).ends_with("\n0\n"));
+    assert!(shell(".help undo").starts_with(".undo [INDEX|--text TEXT]\n"));
 }

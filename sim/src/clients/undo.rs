@@ -39,11 +39,11 @@ pub async fn run(mut client: Client, mut random: Random, workload: Workload, sha
                 let encoded: String = table.bytes().map(|byte| format!("%{byte:02x}")).collect();
                 (
                     Target::Table([before, sent.max(before)], table.clone()),
-                    format!("at=recent/{before}&table={encoded}"),
+                    format!("at=recent/{before}&table={encoded}&partial"),
                 )
             }
-            4..8 => (Target::Write(op, sent), format!("write={name}&complete")),
-            _ => (Target::Write(op, sent), format!("write={name}")),
+            4..8 => (Target::Write(op, sent), format!("write={name}")),
+            _ => (Target::Write(op, sent), format!("write={name}&partial")),
         };
         client.switch_to(random.below(client.servers() as u64) as usize);
         // A user may send the same request twice. The second undo of a write must then find nothing left to do.
@@ -85,7 +85,7 @@ async fn undo_contested(client: &mut Client, random: &mut Random, shared: &Share
     let undoing = async {
         sleep(undo_delay).await;
         let sent = shared.history().baseline();
-        restore(client, Target::Write(mistake, sent), &format!("write={index}"), shared).await
+        restore(client, Target::Write(mistake, sent), &format!("write={index}&partial"), shared).await
     };
     futures::join!(writing, undoing).0?;
     shared.history().reached.note(Event::ContestedUndo);
@@ -147,7 +147,7 @@ async fn restore(client: &mut Client, target: Target, parameters: &str, shared: 
             let index = parsed["index"].as_u64();
             history.reached.add(event, index.is_some().into());
             history.reached.add(Event::UndoLeftRows, (parsed["complete"] == false).into());
-            if parameters.ends_with("&complete") && parsed["complete"] == false {
+            if !parameters.ends_with("&partial") && parsed["complete"] == false {
                 history.record_violation(format!("undo: {parameters} was done in part: {parsed}"));
             }
             let is_complete = parsed["complete"] == true;

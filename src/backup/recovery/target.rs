@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use crate::archive::restoring::recovery_point::RecoveryPoint;
 use rqlite_base::point_name;
-use rqlite_base::world::UnixTime;
+use rqlite_base::world::Clock;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Target {
@@ -26,8 +26,11 @@ pub enum RecoverySource {
 
 impl Target {
     /// Parses the value of `-at`. Unlike a file, which is read again on other days, it may have a time such as `10m`.
-    pub fn parse(text: &str, now: UnixTime) -> Result<Self, String> {
-        text.parse().or_else(|_| RecoveryPoint::parse(text, now).map(Self::Point))
+    pub fn parse(text: &str, clock: &dyn Clock) -> Result<Self, String> {
+        match text.parse() {
+            Ok(Self::Point(_)) | Err(_) => RecoveryPoint::parse_unambiguous(text, clock).map(Self::Point),
+            target => target,
+        }
     }
 }
 

@@ -1,45 +1,33 @@
 //! Converts values of date columns to RFC 3339.
 //!
 //! This applies to strings and integers in columns that are declared exactly as `date`, `datetime` or `timestamp`.
-//!
-//! Quirk: as in rqlite, the client gets `0001-01-01T00:00:00Z` for a string that isn't a valid date, and doesn't see
-//! the string itself.
+//! The functions return `None` for a value that is no time, or one that RFC 3339 can't express. The client then gets it
+//! as it is stored.
 
 use std::fmt;
 
 use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime};
 
-use super::time::{ZERO_TIME, without_zone};
-
-/// A time that RFC 3339 can't express. The messages are Go's.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    #[error("Time.MarshalText: year outside of range [0,9999]")]
-    Year,
-    #[error("Time.MarshalText: timezone hour outside of range [0,23]")]
-    Zone,
-}
+use super::time::without_zone;
 
 /// Converts a string in a date column.
 ///
 /// Source: go-sqlite3 `SQLiteTimestampFormats`, Go `time.Parse`.
-pub fn of_text(text: &[u8]) -> Result<String, Error> {
+pub fn of_text(text: &[u8]) -> Option<String> {
     let text = text.strip_suffix(b"Z").unwrap_or(text);
-    match std::str::from_utf8(text).ok().and_then(parse) {
-        Some((time, zone)) => format(time, zone),
-        None => Ok(ZERO_TIME.to_string()),
-    }
+    let (time, zone) = parse(std::str::from_utf8(text).ok()?)?;
+    format(time, zone)
 }
 
 /// Converts an integer of a date column: seconds since 1970, or milliseconds if the number is too large for seconds.
-pub fn of_integer(unix: i64) -> Result<String, Error> {
+pub fn of_integer(unix: i64) -> Option<String> {
     const SECONDS_MAX: i64 = 1_000_000_000_000;
     let time = if (-SECONDS_MAX..=SECONDS_MAX).contains(&unix) {
         DateTime::from_timestamp_secs(unix)
     } else {
         DateTime::from_timestamp_millis(unix)
     };
-    format(time.ok_or(Error::Year)?.naive_utc(), Zone::default())
+    format(time?.naive_utc(), Zone::default())
 }
 
 /// Offset from UTC, as written in the text.
@@ -131,16 +119,10 @@ fn is_digits(text: &str) -> bool {
 }
 
 /// Formats a time as RFC 3339, without trailing zeros in the fraction.
-fn format(time: NaiveDateTime, zone: Zone) -> Result<String, Error> {
-    if !(0..=9999).contains(&time.year()) {
-        return Err(Error::Year);
-    }
+fn format(time: NaiveDateTime, zone: Zone) -> Option<String> {
     // Go accepts 60 minutes in a time zone and counts them as an hour, so 23:60 is 24 hours.
     let zone = Zone { hours: zone.hours + zone.minutes / 60, minutes: zone.minutes % 60, ..zone };
-    if zone.hours > 23 {
-        return Err(Error::Zone);
-    }
-    Ok(format!("{}{zone}", without_zone(time)))
+    ((0..=9999).contains(&time.year()) && zone.hours <= 23).then(|| format!("{}{zone}", without_zone(time)))
 }
 
 #[cfg(test)]
@@ -166,11 +148,10 @@ mod tests {
         check("2021-06-07T8:09", "2021-06-07T08:09:00Z");
         check("0000-01-01", "0000-01-01T00:00:00Z");
         check("9999-12-31T23:59:59.999999999", "9999-12-31T23:59:59.999999999Z");
-        check("2021-06-07 08:09:10+24:00", "Time.MarshalText: timezone hour outside of range [0,23]");
     }
 
     #[test]
-    fn texts_that_are_no_time_are_lost() {
+    fn texts_that_are_no_time_are_not_converted() {
         for text in [
             "",
             "Z",
@@ -189,13 +170,15 @@ mod tests {
             "2021-06-07 08:09:10 +01:00",
             "2021-06-07 08:09:10+0100",
             "2021-06-07 08:09:10.1234567890+01:00",
+            "2021-06-07 08:09:10+24:00",
+            "31.01.2024",
             "2021-06-07x08:09",
             "2021-06-07ZZ",
             "2021-06-0é",
         ] {
-            check(text, "0001-01-01T00:00:00Z");
+            assert_eq!(of_text(text.as_bytes()), None, "{text}");
         }
-        assert_eq!(of_text(b"2021-06-07\xff").unwrap(), "0001-01-01T00:00:00Z");
+        assert_eq!(of_text(b"2021-06-07\xff"), None);
     }
 
     #[test]
@@ -205,19 +188,18 @@ mod tests {
         check(1_700_000_000, "2023-11-14T22:13:20Z");
         check(1_700_000_000_123, "2023-11-14T22:13:20.123Z");
         check(-1_000_000_000_001, "1938-04-24T22:13:19.999Z");
-        check(1_000_000_000_000, "Time.MarshalText: year outside of range [0,9999]");
-        check(-62_167_219_201, "Time.MarshalText: year outside of range [0,9999]");
-        check(i64::MAX, "Time.MarshalText: year outside of range [0,9999]");
-        check(i64::MIN, "Time.MarshalText: year outside of range [0,9999]");
+        for unix in [1_000_000_000_000, -62_167_219_201, i64::MAX, i64::MIN] {
+            assert_eq!(of_integer(unix), None, "{unix}");
+        }
 
         #[track_caller]
         fn check(unix: i64, want: &str) {
-            assert_eq!(of_integer(unix).unwrap_or_else(|error| error.to_string()), want);
+            assert_eq!(of_integer(unix).as_deref(), Some(want));
         }
     }
 
     #[track_caller]
     fn check(text: &str, want: &str) {
-        assert_eq!(of_text(text.as_bytes()).unwrap_or_else(|error| error.to_string()), want, "{text}");
+        assert_eq!(of_text(text.as_bytes()).as_deref(), Some(want), "{text}");
     }
 }

@@ -3,7 +3,7 @@
 use crate::unix_time::UnixTime;
 
 /// Go's zero time.
-pub(super) const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
+const ZERO_TIME: &str = "0001-01-01T00:00:00Z";
 
 /// Prints a time as RFC 3339, without trailing zeros in the fraction. `None` becomes Go's zero time.
 pub fn rfc3339(time: Option<UnixTime>) -> String {

@@ -80,6 +80,11 @@ pub fn words(text: &str) -> impl Iterator<Item = Token<'_>> + Clone {
     tokens(text).filter(|token| !token.is_blank())
 }
 
+/// Whether `text` has more than white space, comments and semicolons.
+pub fn has_statement(text: &str) -> bool {
+    words(text.trim_start()).any(|word| word.text != ";")
+}
+
 pub(super) fn first_token(text: &[u8]) -> Option<(TokenKind, usize)> {
     Some(match *text {
         _ if text.starts_with(BYTE_ORDER_MARK) => (TokenKind::Space, BYTE_ORDER_MARK.len()),

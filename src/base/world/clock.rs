@@ -9,6 +9,11 @@ pub trait Clock: Send + Sync {
     /// Time since 1970-01-01T00:00:00Z. Clocks implement this method, and their users call [`Clock::now`].
     fn unix_now(&self) -> Duration;
 
+    /// Returns by how many seconds the machine's local time is ahead of UTC at `time`.
+    fn utc_offset(&self, _time: UnixTime) -> i32 {
+        0
+    }
+
     /// Returns the current time.
     fn now(&self) -> UnixTime {
         UnixTime::after_epoch(self.unix_now())

@@ -104,7 +104,7 @@ export function Restore({ target, write, mayRestore }: Props) {
     run(async (onProgress) => ({ is: 'compared', comparison: await get(`db/compare?${target}`, { signal: onLeave.signal }, onProgress) }));
   const restore = (query: string, leavesConflicts = false) =>
     run(async (onProgress) => {
-      const rule = leavesConflicts ? '' : '&complete';
+      const rule = leavesConflicts ? '&partial' : '&complete';
       return { is: 'done', restored: await get(`db/restore?${query}${rule}`, { method: 'POST' }, onProgress) };
     }, query);
   const undo = (path: string) => {

@@ -1,6 +1,8 @@
+import { useState } from 'preact/hooks';
 import type { Result, Value } from './api';
 import { plural } from './format';
 import { restoreUrl } from './recovery-point';
+import { escapedCsv, json, rawCsv } from './result-files';
 import { Table } from './table';
 import { Notice } from './ui';
 
@@ -21,6 +23,12 @@ export function ResultView({ statement, result, hasCompany }: Props) {
   const isPlan = /^EXPLAIN\s+QUERY\s+PLAN\b/i.test(statement);
   // For any other statement, SQLite reports the row count and rowid of the last statement that changed rows.
   const changesRows = /^(INSERT|REPLACE|UPDATE|DELETE|WITH)\b/i.test(statement);
+  // This view may show another result later, so the notice names the one that it belongs to.
+  const [saved, setSaved] = useState<{ result: Result; escaped: number }>();
+  const saveCsv = ({ text, escaped }: { text: string; escaped: number }) => {
+    save('result.csv', 'text/csv', text);
+    setSaved({ result, escaped });
+  };
   return (
     <section class="card result">
       <header>
@@ -29,15 +37,15 @@ export function ResultView({ statement, result, hasCompany }: Props) {
           <span>
             {plural(values.length, 'row')}
             {took}
-            <button type="button" onClick={() => save('result.csv', 'text/csv', csv(columns, values))}>
+            <button type="button" onClick={() => saveCsv(escapedCsv(columns, values))}>
               CSV
             </button>
             <button
               type="button"
-              title="CSV with formulas escaped, so that a spreadsheet doesn't run texts that begin with ="
-              onClick={() => save('result.csv', 'text/csv', spreadsheetCsv(columns, values))}
+              title="CSV with the exact texts. A spreadsheet may run them as formulas"
+              onClick={() => saveCsv({ text: rawCsv(columns, values), escaped: 0 })}
             >
-              CSV for spreadsheets
+              Raw CSV
             </button>
             <button type="button" onClick={() => save('result.json', 'application/json', json(columns, values))}>
               JSON
@@ -45,6 +53,7 @@ export function ResultView({ statement, result, hasCompany }: Props) {
           </span>
         )}
       </header>
+      {saved?.result === result && saved.escaped > 0 && <Escaped count={saved.escaped} />}
       {error ? (
         <Notice tone="bad">{error}</Notice>
       ) : !columns ? (
@@ -65,6 +74,15 @@ export function ResultView({ statement, result, hasCompany }: Props) {
       )}
       {isConverted && <Converted />}
     </section>
+  );
+}
+
+/** Says how many cells of the saved file differ from the result. */
+function Escaped({ count }: { count: number }) {
+  return (
+    <Notice tone="neutral">
+      {plural(count, 'cell')} escaped with an apostrophe, so that a spreadsheet runs no formula. Raw CSV writes cells exactly.
+    </Notice>
   );
 }
 
@@ -95,28 +113,4 @@ function save(name: string, type: string, text: string) {
   link.download = name;
   link.click();
   URL.revokeObjectURL(link.href);
-}
-
-/** Escapes a string that a spreadsheet would run as a formula. See `cell` in `src/base/escape.rs`. */
-function withoutFormula(value: Value): Value {
-  return typeof value === 'string' && /^[=+\-@\t\r＝＋－＠]/.test(value) ? `'${value}` : value;
-}
-
-/** Returns CSV in which neither a name nor a value is a formula. The byte-order mark makes Excel read it as UTF-8. */
-function spreadsheetCsv(columns: string[], rows: Value[][]): string {
-  return `\ufeff${csv(columns.map(withoutFormula), rows.map((row) => row.map(withoutFormula)))}`;
-}
-
-function csv(columns: Value[], rows: Value[][]): string {
-  const cell = (value: Value) => {
-    const text = value === null ? '' : String(value);
-    return value === '' || /[",\r\n]/.test(text) ? `"${text.replaceAll('"', '""')}"` : text;
-  };
-  return [columns, ...rows].map((row) => `${row.map(cell).join(',')}\r\n`).join('');
-}
-
-function json(columns: string[], rows: Value[][]): string {
-  const value = (value: Value) => (typeof value === 'bigint' ? value.toString() : JSON.stringify(value));
-  const row = (row: Value[]) => `{${row.map((cell, at) => `${JSON.stringify(columns[at])}:${value(cell)}`).join(',')}}`;
-  return `[\n${rows.map(row).join(',\n')}\n]\n`;
 }

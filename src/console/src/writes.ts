@@ -56,7 +56,7 @@ export interface Found {
 export function target({ index, kind, before, requests }: Write, request?: number): string | undefined {
   if (!before || kind === 'vacuum') return undefined;
   const timeline = before.slice(0, before.lastIndexOf('/'));
-  return new URLSearchParams({ write: `${timeline}/${index}${requests ? `.${request ?? 'all'}` : ''}` }).toString();
+  return new URLSearchParams({ write: `${timeline}:${index}${requests ? `.${request ?? 'all'}` : ''}` }).toString();
 }
 
 /**
@@ -67,12 +67,12 @@ export function rangeTarget(writes: Write[], { table }: Filter): string | undefi
   const timeline = ({ before = '' }: Write) => before.slice(0, before.lastIndexOf('/'));
   const [newest, oldest] = [writes[0], writes.at(-1)];
   if (!newest || !oldest?.before || newest === oldest || timeline(newest) !== timeline(oldest)) return undefined;
-  return new URLSearchParams({ write: `${timeline(oldest)}/${oldest.index}..${newest.index}`, ...(table && { table }) }).toString();
+  return new URLSearchParams({ write: `${timeline(oldest)}:${oldest.index}..${newest.index}`, ...(table && { table }) }).toString();
 }
 
 /** Describes, for display, the writes that the parameters of an undo select. */
 export function describeWrites(query: URLSearchParams): string {
-  const [first, last] = (query.get('write') ?? '').replace(/.*\//, '').split('..');
+  const [first, last] = (query.get('write') ?? '').replace(/.*:/, '').split('..');
   const tables = query.getAll('table').join(', ');
   return (last ? `All writes from ${first} to ${last}` : `Write ${first}`) + (tables && ` in ${tables}`);
 }

@@ -92,6 +92,11 @@ await step('SQL is completed, run and exported', async () => {
   const exported = readFileSync(await (await download).path(), 'utf8');
   assert.equal(exported, '[\n{"note":9007199254740993}\n]\n');
 
+  await run("SELECT '=1+1' AS formula");
+  await page.getByRole('cell', { name: '=1+1' }).waitFor();
+  await page.getByRole('button', { name: 'CSV', exact: true }).click();
+  await page.getByText('1 cell escaped').waitFor();
+
   await run('SELECT id FROM orders LIMIT 100');
   await page.getByRole('button', { name: 'id', exact: true }).click();
   await page.getByText('Only these 100 rows are sorted.').waitFor();

@@ -4,13 +4,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
-use rusqlite::OpenFlags;
 use rusqlite::config::DbConfig;
-use rusqlite::ffi;
 use rusqlite::hooks::Wal;
 use rusqlite::pages::PageReader;
 use rusqlite::statements::{self, Pragmas};
 use rusqlite::types::FromSql;
+use rusqlite::{OpenFlags, Switch, ffi};
 
 use super::cache::StatementCache;
 use super::statement::{Prepared, Statement};
@@ -141,6 +140,7 @@ impl Connection {
             set("journal_mode=memory")?;
             set("synchronous=OFF")?;
         }
+        rusqlite::set_switch(&raw, Switch::PragmaSetsErasure, role != Role::Internal)?;
         let total_before = Arc::new(AtomicI64::new(0));
         let commits = Arc::<AtomicU64>::default();
         if role.runs_entries() {

@@ -9,7 +9,8 @@
 //!   memory in order to stop a statement. If the statement has used up its budget, that is a result, which is the same
 //!   on all nodes. If it has nearly used up its thread's stack, that is a fault of this node
 //!   (`src/base/world/stack.rs`).
-//! - **Time zone.** `'localtime'` is UTC, whatever time zone the machine has (`docs/design/hazards.md#h11`).
+//! - **Time zone.** In a log entry, `'localtime'` comes from the entry, whatever time zone the machine has
+//!   (`docs/design/hazards.md#h11`).
 
 use std::cell::Cell;
 use std::ffi::{c_int, c_void};
@@ -21,6 +22,7 @@ use rusqlite::ffi;
 use super::{fault, vfs};
 use crate::reads::read_memory;
 use crate::semantics::budget;
+use crate::semantics::entry::{self, Zone};
 use rqlite_base::world::lanes::is_cancelled;
 use rqlite_base::world::stack;
 
@@ -202,10 +204,19 @@ fn record_block(memory: *mut c_void, bytes: c_int) {
     read_memory::took(memory.addr(), bytes);
 }
 
-/// Replaces `localtime_r` by UTC, except during a takeover.
+/// Replaces `localtime_r`. Returns 1 if the local time isn't known.
 unsafe extern "C" fn local_time(time: *const c_void, broken_down: *mut c_void) -> c_int {
-    let convert = if crate::semantics::entry::has_machine_zone() { libc::localtime_r } else { libc::gmtime_r };
     // SAFETY: SQLite passes a `time_t` and a `struct tm`, as it does to `localtime_r`.
-    let done = unsafe { convert(time.cast(), broken_down.cast()) };
-    done.is_null() as c_int
+    unsafe {
+        let time = *time.cast::<i64>();
+        let done = match entry::zone() {
+            Zone::OfMachine => libc::localtime_r(&time, broken_down.cast()),
+            Zone::Utc => libc::gmtime_r(&time, broken_down.cast()),
+            Zone::OfProposer(local) if (local.from..local.until).contains(&(time as u64)) => {
+                libc::gmtime_r(&(time + i64::from(local.offset)), broken_down.cast())
+            }
+            Zone::OfProposer(_) => std::ptr::null_mut(),
+        };
+        done.is_null() as c_int
+    }
 }

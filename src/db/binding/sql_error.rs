@@ -31,6 +31,13 @@ pub struct SqlError {
 }
 
 impl SqlError {
+    /// Returns the error for a pragma that would end with its request before any statement has used it.
+    pub fn lost_pragma(name: &str) -> Self {
+        Self::generic(format!(
+            "PRAGMA {name} would end with this request; send it in one request with the statements that need it"
+        ))
+    }
+
     pub fn new(code: i32, message: impl Into<String>) -> Self {
         Self { code, message: message.into() }
     }

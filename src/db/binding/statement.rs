@@ -193,8 +193,10 @@ impl Statement {
     /// if it belongs to this statement's part of the arguments. A named value is bound wherever it stands in
     /// `arguments`. The caller has checked that there are enough arguments.
     ///
+    /// A parameter that gets no argument is NULL. For the first of these, this returns the error that a client should get.
+    ///
     /// Source: go-sqlite3's `exec` and `query` loops and `bind`; `docs/reference/http.md`.
-    pub(crate) fn bind(&mut self, arguments: &[Parameter], start: usize) -> Result<(), SqlError> {
+    pub(crate) fn bind(&mut self, arguments: &[Parameter], start: usize) -> Result<Option<SqlError>, SqlError> {
         let count = self.parameter_count();
         let end = (start + count).min(arguments.len());
         let is_positional = end == start + count && arguments[start..end].iter().all(|one| one.name.is_empty());
@@ -221,7 +223,8 @@ impl Statement {
         }
         // Parameters without an argument are set to NULL one by one, so that they don't keep the values of the last
         // run. `sqlite3_clear_bindings` would do that too, but would make SQLite plan a join again at each run.
-        missing.into_iter().try_for_each(|index| self.bind_value(index, &Parameter::default()))
+        missing.iter().try_for_each(|index| self.bind_value(*index, &Parameter::default()))?;
+        Ok(self.lack_of(&missing))
     }
 
     /// Binds the arguments of a Hrana stream's statement: first the unnamed arguments by position, then the named ones.
@@ -251,13 +254,14 @@ impl Statement {
                 missing.remove(&index);
             }
         }
-        match missing.first().filter(|_| !self.is_explain()) {
-            None => Ok(()),
-            Some(index) => {
-                let name = self.parameter_names().swap_remove(*index as usize - 1).unwrap_or_else(|| index.to_string());
-                mismatch(format!("the statement got no argument for its parameter {name}"))
-            }
-        }
+        self.lack_of(&missing).map_or(Ok(()), Err)
+    }
+
+    /// Returns the error for the first of the parameters that are `missing` their arguments. An EXPLAIN needs none.
+    fn lack_of(&self, missing: &BTreeSet<c_int>) -> Option<SqlError> {
+        let index = missing.first().filter(|_| !self.is_explain())?;
+        let name = self.parameter_names().swap_remove(*index as usize - 1).unwrap_or_else(|| index.to_string());
+        Some(SqlError::new(ffi::SQLITE_RANGE, format!("the statement got no argument for its parameter {name}")))
     }
 
     fn parameter_index(&self, name: &str) -> Option<c_int> {
@@ -286,7 +290,12 @@ impl Statement {
                 }
             }
         };
-        self.check(code)
+        self.check(code)?;
+        if argument.is_spelled {
+            // SAFETY: live, and SQLite has just accepted the index.
+            unsafe { statements::rqlite_mark_spelled(self.raw(), index) };
+        }
+        Ok(())
     }
 
     fn check(&self, code: c_int) -> Result<(), SqlError> {

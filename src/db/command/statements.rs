@@ -255,7 +255,7 @@ mod tests {
 
     #[test]
     fn the_encoding_is_that_of_the_protobuf_message() {
-        let parameter = |name: &str, value| Parameter { name: name.into(), value };
+        let parameter = |name: &str, value| Parameter { name: name.into(), value, is_spelled: false };
         let values = [None, Some(Value::Integer(-1)), Some(Value::Text("ü".into())), Some(Value::Blob("x".into()))];
         let parameters: Vec<_> = values.into_iter().map(|value| parameter("a", value)).collect();
         let statement = |sql: &str, parameters: &[_]| Statement { sql: sql.into(), parameters: parameters.to_vec() };

@@ -48,10 +48,10 @@ impl WriteNumber {
 }
 
 impl Writes {
-    /// Parses `WRITE` or `WRITE..WRITE`, optionally prefixed by `TIMELINE/`. A write is `INDEX`, `INDEX.REQUEST` or
-    /// `INDEX.all`.
+    /// Parses `WRITE` or `WRITE..WRITE`, optionally prefixed by `TIMELINE:`, or in entries of earlier releases by
+    /// `TIMELINE/`. A write is `INDEX`, `INDEX.REQUEST` or `INDEX.all`.
     pub fn parse(text: &str) -> Option<Self> {
-        let (timeline, numbers) = text.split_once('/').map_or((None, text), |(name, rest)| (Some(name), rest));
+        let (timeline, numbers) = text.split_once([':', '/']).map_or((None, text), |(name, rest)| (Some(name), rest));
         // Allow only safe characters, because the timeline becomes a part of names in the object store.
         if !timeline.unwrap_or_default().bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
             return None;
@@ -118,7 +118,7 @@ impl fmt::Display for WriteNumber {
 
 impl fmt::Display for Writes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.timeline.iter().try_for_each(|timeline| write!(f, "{timeline}/"))?;
+        self.timeline.iter().try_for_each(|timeline| write!(f, "{timeline}:"))?;
         write!(f, "{}", self.first)?;
         if self.last == self.first { Ok(()) } else { write!(f, "..{}", self.last) }
     }

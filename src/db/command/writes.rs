@@ -234,7 +234,11 @@ mod tests {
     }
 
     fn execute() -> Execute {
-        let text = |text: &str| Parameter { name: String::new(), value: Some(command::Value::Text(text.into())) };
+        let text = |text: &str| Parameter {
+            name: String::new(),
+            value: Some(command::Value::Text(text.into())),
+            is_spelled: false,
+        };
         let statement = |sql: &str, value: &str| Statement { sql: sql.into(), parameters: vec![text(value)] };
         let statements = [statement("INSERT INTO a VALUES(?)", "one"), statement("DELETE FROM b WHERE ü=?", "two")];
         Execute { statements: statements.into(), transaction: true }

@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 use super::dump::Dump;
 use crate::SqlError;
 use crate::binding::connection::Connection;
+use crate::files::free_pages::FreePages;
 use crate::files::image::still_file::StillFile;
 use crate::files::main_file::FORMAT_VERSIONS;
 use crate::files::pin::FilePin;
@@ -30,7 +31,7 @@ const PIECE: usize = 256 << 10;
 /// Format of a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Format {
-    /// The database file as it is, in WAL mode.
+    /// The database file in WAL mode, with zeros in its free pages.
     Binary,
     /// The database file, but with a header for a rollback journal, for programs that can't read WAL mode.
     Delete,
@@ -44,7 +45,7 @@ pub enum Format {
 pub struct Producer(Input);
 
 enum Input {
-    Pinned { pin: Arc<FilePin>, sent: u64, is_delete: bool },
+    Pinned { pin: Arc<FilePin>, free: FreePages, sent: u64, is_delete: bool },
     File { spool: Spool, sent: u64 },
     Dump { dump: Box<Dump>, pin: Arc<FilePin>, tables: Vec<String> },
 }
@@ -74,10 +75,13 @@ pub struct Piece {
 
 impl Producer {
     /// Starts a backup of the pinned file. If the format needs a copy of the file, it is created at the path `copy`.
+    ///
+    /// Errors: [`io::ErrorKind::InvalidInput`] if the format names a table that doesn't exist.
     pub fn start(pin: Arc<FilePin>, format: &Format, disk: &Arc<dyn Disk>, copy: PathBuf) -> io::Result<Self> {
         Ok(Self(match format {
-            Format::Binary => Input::Pinned { pin, sent: 0, is_delete: false },
-            Format::Delete => Input::Pinned { pin, sent: 0, is_delete: true },
+            Format::Binary | Format::Delete => {
+                Input::Pinned { free: FreePages::of(&pin)?, pin, sent: 0, is_delete: *format == Format::Delete }
+            }
             Format::Vacuumed => Input::File { spool: vacuumed(&pin, disk, copy)?, sent: 0 },
             Format::Sql { tables } => Input::Dump { dump: dump(&pin, tables)?, pin, tables: tables.clone() },
         }))
@@ -133,8 +137,9 @@ impl Producer {
     /// Returns the next bytes. After an error, what was already sent is not a valid backup.
     pub fn next_piece(&mut self) -> io::Result<Piece> {
         match &mut self.0 {
-            Input::Pinned { pin, sent, is_delete } => {
+            Input::Pinned { pin, free, sent, is_delete } => {
                 let mut bytes = pin.read(PIECE)?;
+                free.erase(&mut bytes, *sent);
                 if *is_delete && *sent == 0 {
                     bytes[FORMAT_VERSIONS].fill(1);
                 }
@@ -189,7 +194,11 @@ impl Spool {
 
 fn dump(pin: &Arc<FilePin>, tables: &[String]) -> io::Result<Box<Dump>> {
     let connection = StillFile::pinned(pin).open().map_err(io::Error::other)?;
-    Ok(Box::new(Dump::new(connection, tables).map_err(io::Error::other)?))
+    let kind = |error: &SqlError| match error.code {
+        rusqlite::ffi::SQLITE_NOTFOUND => io::ErrorKind::InvalidInput,
+        _ => io::ErrorKind::Other,
+    };
+    Ok(Box::new(Dump::new(connection, tables).map_err(|error| io::Error::new(kind(&error), error))?))
 }
 
 /// Copies the pinned file to `path`, and vacuums the copy.

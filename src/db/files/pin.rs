@@ -23,12 +23,11 @@ use crate::binding::{connection, fault};
 
 use super::temporary::COPY_FREE_MIN;
 use old_pages::OldPages;
+use rqlite_base::world::Disk;
 use rqlite_base::world::disk::FREE_MIN;
-use rqlite_base::world::lanes::check_cancelled;
-use rqlite_base::world::{Disk, Open};
 
 /// Number of bytes copied at a time.
-const PIECE: usize = 1 << 20;
+pub(super) const PIECE: usize = 1 << 20;
 
 /// Free disk space in bytes that all other pins must leave. Backups fail after everything else, but before writes.
 const KEEP_FREE_MIN: u64 = FREE_MIN + FREE_MIN / 4;
@@ -237,24 +236,6 @@ impl FilePin {
         reader.offset = offset + buffer.len() as u64;
         reader.last_read = Instant::now();
         Ok(())
-    }
-
-    /// Reads all bytes into a new file at `path`. To be called on a lane.
-    pub fn copy_to(&self, disk: &dyn Disk, path: &Path) -> io::Result<()> {
-        let file = disk.open(path, Open::CreateNew)?;
-        let mut length = 0;
-        loop {
-            check_cancelled()?;
-            let piece = self.read(PIECE)?;
-            if piece.is_empty() {
-                return Ok(());
-            }
-            file.write_at(&piece, length)?;
-            // This starts the write-back of each piece. Otherwise the disk would have to write the whole file at once
-            // when it is synced, and the fsyncs of other writes would wait for that.
-            file.begin_write(length, piece.len() as u64);
-            length += piece.len() as u64;
-        }
     }
 
     /// Keeps the whole file available until the pin ends or is [rewound](FilePin::rewind), and goes to its beginning.

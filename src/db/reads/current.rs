@@ -23,6 +23,7 @@ pub struct SchemaChanges {
 pub struct CurrentDatabase {
     generation: AtomicU64,
     foreign_keys: AtomicBool,
+    secure_delete: AtomicBool,
     /// The last generation that may not be read, and why.
     stopped: Mutex<Option<(u64, &'static str)>>,
     schema_changes: Mutex<SchemaChanges>,
@@ -37,6 +38,7 @@ impl CurrentDatabase {
         Self {
             generation: AtomicU64::new(generation),
             foreign_keys: AtomicBool::new(false),
+            secure_delete: AtomicBool::new(false),
             stopped: Mutex::default(),
             schema_changes: Mutex::default(),
             rowids: Arc::default(),
@@ -97,6 +99,15 @@ impl CurrentDatabase {
     /// Returns the current generation.
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
+    }
+
+    /// Sets what `PRAGMA secure_delete` returns to readers.
+    pub fn set_secure_delete(&self, on: bool) {
+        self.secure_delete.store(on, Ordering::Release);
+    }
+
+    pub(crate) fn secure_delete(&self) -> bool {
+        self.secure_delete.load(Ordering::Acquire)
     }
 
     /// Sets what `PRAGMA foreign_keys` returns to readers.

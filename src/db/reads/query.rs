@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use rusqlite::ffi;
 use rusqlite::statements::Pragmas;
+use rusqlite::{Switch, ffi};
 use tokio::time::Instant;
 
 use super::read_memory::{Account, Share};
@@ -18,9 +18,12 @@ use crate::binding::statement::Statement;
 use crate::binding::value::RowSink;
 use crate::command::{self, Parameter, RowCounts, Statements, StreamState};
 use crate::semantics::authorizer::seen;
+use crate::semantics::pragmas::ends_with_request;
 use crate::writes::execute::{check_names, too_few_arguments};
 use rqlite_base::metrics::Metrics;
 use rqlite_base::phrases;
+use rqlite_base::sql::flag::is_on;
+use rqlite_base::sql::{Pragma, has_statement};
 use rqlite_base::world::lanes::is_cancelled;
 
 /// Options for a request's reads.
@@ -30,8 +33,9 @@ pub struct QueryOptions {
     pub transaction: bool,
     /// When `db_timeout` ends.
     pub deadline: Option<Instant>,
-    /// What `PRAGMA foreign_keys` returns, from the replicated state.
+    /// What these pragmas return, from the replicated state.
     pub foreign_keys: bool,
+    pub secure_delete: bool,
     /// The Hrana stream that has sent the request.
     pub stream: Option<StreamState>,
     pub metrics: Arc<Metrics>,
@@ -46,9 +50,8 @@ impl QueryOptions {
     /// Returns the options for a request. [`QueryOptions::default`] is for tests: it creates all metrics of a node,
     /// which takes longer than a short read.
     pub fn new(transaction: bool, deadline: Option<Instant>, metrics: Arc<Metrics>) -> Self {
-        let foreign_keys = false;
-        let keeps_state = false;
-        Self { transaction, deadline, foreign_keys, stream: None, metrics, memory: None, keeps_state }
+        let [foreign_keys, secure_delete, keeps_state] = [false; 3];
+        Self { transaction, deadline, foreign_keys, secure_delete, stream: None, metrics, memory: None, keeps_state }
     }
 }
 
@@ -136,6 +139,8 @@ impl Cursor {
             self.connection.set_row_counts(stream.counts.unwrap_or_default());
         }
         self.connection.set_foreign_keys(self.options.foreign_keys);
+        // This can't fail, because the connection has had switches since it was opened.
+        let _ = rusqlite::set_switch(&self.connection.raw, Switch::Erases, self.options.secure_delete);
         if self.options.transaction {
             self.options.metrics.db.query_transactions.increment();
             // This can't fail, because no transaction is open. BEGIN is deferred: the first read decides which state of
@@ -153,15 +158,8 @@ impl Cursor {
             sink.error("query timeout");
             return;
         }
-        let had_foreign_keys = self.connection.foreign_keys();
-        match take_prepared(&mut self.connection, statement, self.options.stream.is_some()) {
-            // A read that ends with `PRAGMA foreign_keys=OFF` is refused, because the pragma would have no lasting
-            // effect. The client's next request is probably a migration that relies on it, and would delete rows of
-            // other tables.
-            Ok(Some(_)) if had_foreign_keys && !self.connection.foreign_keys() && self.is_at_end() => {
-                db.query_errors.increment();
-                sink.error("a read can't turn foreign keys off; send this pragma to /db/execute");
-            }
+        let prepared = take_prepared(&mut self.connection, statement, self.options.stream.is_some());
+        match prepared.and_then(|prepared| self.check_last_setting().map(|()| prepared)) {
             Ok(Some((statement, text))) => {
                 self.current = Some(Running { statement, began, is_open: false, text });
             }
@@ -176,8 +174,21 @@ impl Cursor {
         }
     }
 
-    fn is_at_end(&self) -> bool {
-        self.statements.next_at(&mut self.at.clone()).is_none()
+    /// Fails if the request ends with a pragma that would end with it. The client evidently expects the pragma to last.
+    fn check_last_setting(&self) -> Result<(), SqlError> {
+        let is_at_end = || self.statements.next_at(&mut self.at.clone()).is_none();
+        let Some(Pragma { name, value: Some(value) }) =
+            self.connection.authorizer.take_reader_setting().filter(|_| is_at_end())
+        else {
+            return Ok(());
+        };
+        if name == "foreign_keys" && is_on(&value) != self.options.foreign_keys {
+            let to = if is_on(&value) { "on" } else { "off" };
+            return Err(SqlError::generic(format!(
+                "a read can't turn foreign keys {to}; send this pragma to /db/execute"
+            )));
+        }
+        if ends_with_request(&name, &value) { Err(SqlError::lost_pragma(&name)) } else { Ok(()) }
     }
 
     /// Ends the current statement, and caches it if it may be used again.
@@ -272,11 +283,15 @@ fn take_prepared(
             start += bind(statement, &parameters, start)?;
         }
         let is_whole = rest.len() == sql.len();
-        rest = rest[prepared.tail..].trim_start();
-        if rest.is_empty() {
+        rest = &rest[prepared.tail..];
+        if !has_statement(rest) {
             // Pragmas and EXPLAIN aren't cached, because they read the schema while they are prepared.
             let is_kept = is_whole && sql.len() <= TEXT_MAX && seen & seen::PRAGMA == 0 && !is_explain;
             return Ok(statement.map(|statement| (statement, is_kept.then_some(sql))));
+        }
+        // Only the last statement runs, so a write before it would be dropped in silence.
+        if statement.is_some_and(|statement| !Cached::of_read(statement, seen).is_read()) {
+            return Err(SqlError::new(ffi::SQLITE_READONLY, phrases::WRITE_IN_QUERY));
         }
     }
 }
@@ -288,8 +303,7 @@ fn bind(statement: &mut Statement, parameters: &[Parameter], start: usize) -> Re
     if left < wanted {
         return Err(too_few_arguments(wanted, left));
     }
-    statement.bind(parameters, start)?;
-    Ok(wanted)
+    statement.bind(parameters, start)?.map_or(Ok(wanted), Err)
 }
 
 /// Whether `/db/request` treats a SQL string as a read or as a write.

@@ -311,6 +311,7 @@ impl Drop for Reading {
 impl Reader {
     fn start(&mut self, statements: Statements, mut options: QueryOptions, interrupt: &OnceLock<InterruptHandle>) {
         options.foreign_keys = self.current.foreign_keys();
+        options.secure_delete = self.current.secure_delete();
         let connected = self.connect().and_then(|connected| {
             if let Some(file) = self.file.upgrade().filter(|_| options.keeps_state) {
                 file.lock().hold_snapshot()?;

@@ -22,8 +22,8 @@ use parking_lot::Mutex;
 use rusqlite::{Connection, ffi};
 
 use super::pragmas::{
-    LATER_TUNING_PRAGMAS, PRAGMAS, READER_PRAGMAS, READER_SETTINGS, TUNING_PRAGMAS, VACUUM_PRAGMAS, WRITER_PRAGMAS,
-    is_in, is_local_question, is_pragma, lists,
+    LATER_TUNING_PRAGMAS, PRAGMAS, READER_PRAGMAS, READER_SETTINGS, TUNING_PRAGMAS, UNKEPT_PRAGMAS, VACUUM_PRAGMAS,
+    WRITER_PRAGMAS, is_in, is_local_question, is_pragma, lists,
 };
 use super::rules::Rules;
 use crate::binding::extensions;
@@ -123,6 +123,8 @@ pub(crate) struct Authorizer {
     /// The pragma that was refused while the last statement was prepared. It is recorded only under
     /// [`Rules::allows_harmless_pragmas`].
     refused_pragma: Mutex<Option<Pragma>>,
+    /// The last pragma with [`seen::READER_SETTING`].
+    reader_setting: Mutex<Option<Pragma>>,
     /// What the last statement with [`seen::SAVEPOINT`] does.
     savepoint: Mutex<Option<Savepoint>>,
     /// The value that the last `PRAGMA foreign_keys` sets.
@@ -172,6 +174,7 @@ impl Authorizer {
             deleted_from: AtomicU64::new(0),
             refusal: Mutex::default(),
             refused_pragma: Mutex::default(),
+            reader_setting: Mutex::default(),
             savepoint: Mutex::default(),
             foreign_keys: Mutex::default(),
             indexes: Mutex::default(),
@@ -253,6 +256,11 @@ impl Authorizer {
         self.refused_pragma.lock().take()
     }
 
+    /// Returns the pragma that has changed a reader's setting since the last call.
+    pub(crate) fn take_reader_setting(&self) -> Option<Pragma> {
+        self.reader_setting.lock().take()
+    }
+
     /// Returns what the last statement with [`seen::SAVEPOINT`] does.
     pub(crate) fn take_savepoint(&self) -> Option<Savepoint> {
         self.savepoint.lock().take()
@@ -302,29 +310,38 @@ impl Authorizer {
     fn decide_pragma(&self, name: &str, value: Option<&str>) -> Verdict {
         let is_reader = self.role == Role::Reader;
         let has_value = value.is_some();
-        let allows_harmless = self.rules().allows_harmless_pragmas;
-        if !is_pragma(name) {
-            return Verdict::Ignore;
-        }
-        if allows_harmless && is_local_question(name, has_value) {
-            return Verdict::Allow;
-        }
-        let is_tuning = is_in(TUNING_PRAGMAS, name) || (allows_harmless && is_in(LATER_TUNING_PRAGMAS, name));
-        if is_tuning || self.ignoring.load(Ordering::Relaxed) {
-            return Verdict::Ignore;
-        }
-        if is_reader && is_in(READER_SETTINGS, name) {
-            self.see(seen::READER_SETTING);
-            return Verdict::Allow;
-        }
-        if allows_harmless && !is_reader && is_in(VACUUM_PRAGMAS, name) {
-            return Verdict::Allow;
-        }
+        let Rules { allows_harmless_pragmas: allows_harmless, keeps_promises_of_pragmas, .. } = self.rules();
+        let is_strict = keeps_promises_of_pragmas && !self.loading.load(Ordering::Relaxed);
         let name = name.to_ascii_lowercase();
-        let needs_writer = is_reader && (name == "optimize" || is_in(VACUUM_PRAGMAS, &name));
-        let instead = if needs_writer { "; send it to /db/execute" } else { "" };
-        self.refuse(format!("PRAGMA {name} {PRAGMA_REFUSED}: it would change a single node{instead}"));
-        *self.refused_pragma.lock() = allows_harmless.then(|| Pragma { name, value: value.map(str::to_owned) });
+        let exists = is_pragma(&name);
+        if exists && allows_harmless && is_local_question(&name, has_value) {
+            return Verdict::Allow;
+        }
+        let is_erasure = is_strict && name == "secure_delete";
+        let is_tuning = is_in(TUNING_PRAGMAS, &name) || (allows_harmless && is_in(LATER_TUNING_PRAGMAS, &name));
+        let is_unkept = !exists || is_in(UNKEPT_PRAGMAS, &name);
+        if is_tuning && !is_erasure || is_unkept && !is_strict || self.ignoring.load(Ordering::Relaxed) {
+            return Verdict::Ignore;
+        }
+        let pragma = Pragma { name: name.clone(), value: value.map(str::to_owned) };
+        if exists && is_reader && is_in(READER_SETTINGS, &name) {
+            self.see(seen::READER_SETTING);
+            *self.reader_setting.lock() = Some(pragma);
+            return Verdict::Allow;
+        }
+        let is_for_writer = is_erasure || is_in(VACUUM_PRAGMAS, &name);
+        if allows_harmless && !is_reader && is_for_writer {
+            return Verdict::Allow;
+        }
+        let why = match () {
+            () if !exists => "this SQLite has no such pragma",
+            () if is_reader && (is_for_writer || name == "optimize") => {
+                "it would change a single node; send it to /db/execute"
+            }
+            () => "it would change a single node",
+        };
+        self.refuse(format!("PRAGMA {name} {PRAGMA_REFUSED}: {why}"));
+        *self.refused_pragma.lock() = allows_harmless.then_some(pragma);
         Verdict::Deny
     }
 

@@ -8,10 +8,20 @@ use std::cell::RefCell;
 use rand_chacha::ChaCha8Rng;
 use rand_chacha::rand_core::{RngCore, SeedableRng};
 
+use crate::command::LocalTime;
+
+/// What `'localtime'` means.
+#[derive(Clone, Copy)]
+pub(crate) enum Zone {
+    Utc,
+    /// The zone of the node that has proposed the entry, as far as the entry describes it.
+    OfProposer(LocalTime),
+    OfMachine,
+}
+
 struct Entry {
     now_ms: i64,
-    /// Whether `'localtime'` is that of the machine, and not UTC.
-    has_machine_zone: bool,
+    zone: Zone,
     key: [u8; 32],
     /// `None` until the first random number is drawn. Few entries draw any, so the generators are created lazily.
     streams: Option<Box<Streams>>,
@@ -47,7 +57,7 @@ pub fn scope<R>(now_ms: u64, seed: &[u8], work: impl FnOnce() -> R) -> R {
     let mut key = [0; 32];
     let length = seed.len().min(key.len());
     key[..length].copy_from_slice(&seed[..length]);
-    let entry = Entry { now_ms: now_ms as i64, has_machine_zone: false, key, streams: None };
+    let entry = Entry { now_ms: now_ms as i64, zone: Zone::Utc, key, streams: None };
     let outer = CURRENT.with(|current| current.borrow_mut().replace(entry));
     assert!(outer.is_none(), "an entry must not be applied inside another entry");
     let result = work();
@@ -111,14 +121,19 @@ pub(crate) fn set_now_ms(now_ms: u64) {
     with(|entry| entry.now_ms = now_ms as i64);
 }
 
-/// Makes `'localtime'` in the following statements use this machine's time zone instead of UTC. This is only for
-/// entries from rqlite's log, because rqlite ran them that way.
-pub(crate) fn use_machine_zone() {
-    with(|entry| entry.has_machine_zone = true);
+/// Sets the time zone that the following statements see. Only entries from rqlite's log may have that of the machine,
+/// because rqlite ran them that way.
+pub(crate) fn set_zone(zone: Zone) {
+    with(|entry| entry.zone = zone);
 }
 
-pub(crate) fn has_machine_zone() -> bool {
-    with(|entry| entry.has_machine_zone) == Some(true)
+/// Gives the following statements the time zone that their entry describes.
+pub(crate) fn set_local_time(local_time: Option<LocalTime>) {
+    set_zone(local_time.map_or(Zone::Utc, Zone::OfProposer));
+}
+
+pub(crate) fn zone() -> Zone {
+    with(|entry| entry.zone).unwrap_or(Zone::OfMachine)
 }
 
 /// A position in the entry's streams, for [`go_back`].

@@ -70,7 +70,7 @@ pub(crate) const READER_PRAGMAS: &[(&str, Value)] = &[
     ("wal_autocheckpoint", Value::No),
 ];
 
-/// Pragmas that tune a connection's speed, memory or safety checks. They are accepted and ignored.
+/// Pragmas that tune a connection's speed or memory, or ask for less than a node does anyway. They are accepted and ignored.
 pub(crate) const TUNING_PRAGMAS: &[&str] = &[
     "analysis_limit",
     "automatic_index",
@@ -81,21 +81,22 @@ pub(crate) const TUNING_PRAGMAS: &[&str] = &[
     "checkpoint_fullfsync",
     "default_cache_size",
     "fullfsync",
-    "hard_heap_limit",
     "journal_size_limit",
     "mmap_size",
     "read_uncommitted",
     "shrink_memory",
     "soft_heap_limit",
     "temp_store",
-    "temp_store_directory",
     "threads",
-    "trusted_schema",
 ];
 
 /// Further tuning pragmas. They are ignored only under [`Rules::allows_harmless_pragmas`](super::rules::Rules), and are
 /// refused under older rules.
 pub(crate) const LATER_TUNING_PRAGMAS: &[&str] = &["secure_delete", "synchronous", "wal_autocheckpoint"];
+
+/// Pragmas that promise something which no node does. They are ignored only in a load, and before
+/// [`Rules::keeps_promises_of_pragmas`](super::rules::Rules).
+pub(crate) const UNKEPT_PRAGMAS: &[&str] = &["hard_heap_limit", "trusted_schema"];
 
 /// Pragmas that a writer runs, but only as statements and not as table-valued functions. They change the file in the
 /// same way on each node.
@@ -178,10 +179,22 @@ pub fn sets_what_always_holds(name: &str, value: &str) -> bool {
         "journal_mode" => value.eq_ignore_ascii_case("wal"),
         "locking_mode" => value.eq_ignore_ascii_case("normal"),
         "max_page_count" => value.parse() == Ok(PAGES_MAX),
-        "short_column_names" => is_on(value),
+        "hard_heap_limit" => value == "0",
+        "short_column_names" | "trusted_schema" => is_on(value),
         "case_sensitive_like" | "count_changes" | "empty_result_callbacks" | "full_column_names" => !is_on(value),
         "ignore_check_constraints" | "query_only" | "reverse_unordered_selects" | "writable_schema" => !is_on(value),
         _ => false,
+    }
+}
+
+/// Whether a pragma switches something on or off that goes back at the end of its request, so that it is lost unless a
+/// statement follows. `name` must be in lower case.
+pub fn ends_with_request(name: &str, value: &str) -> bool {
+    match name {
+        "legacy_alter_table" | "recursive_triggers" => is_on(value),
+        // In SQLite, the one ends with its transaction too. The other is a setting of the cluster.
+        "defer_foreign_keys" | "foreign_keys" => false,
+        _ => is_in(READER_SETTINGS, name) && !sets_what_always_holds(name, value),
     }
 }
 

@@ -14,7 +14,7 @@
 ///
 /// An entry that was written under older rules must keep its result, because a node may have to apply it again with
 /// this program: see [`Rules`].
-pub(crate) const RULES_VERSION: u32 = 14;
+pub(crate) const RULES_VERSION: u32 = 15;
 
 /// What comes before the version of our own rules in a fingerprint.
 pub(crate) const RULES: &str = " rules ";
@@ -37,6 +37,9 @@ const ROWIDS_TOGETHER: u32 = 13;
 
 /// The first rules with the functions of libSQL, and with the undeclared shadow tables of extensions.
 const EXTENDED: u32 = 14;
+
+/// The first rules under which the usual slips in a request fail, instead of writing something else.
+const SLIPS_FAIL: u32 = 15;
 
 /// The behaviours that differ between versions of our own rules. An entry must have the same result whenever it is
 /// applied, so the writer follows the rules that the entry was written under. Each field is true in the current rules.
@@ -85,6 +88,20 @@ pub struct Rules {
     /// Whether a table counts as a shadow table although its module doesn't declare it. If false, its changes are captured,
     /// which counts towards the entry's limit on disk space.
     pub knows_undeclared_shadows: bool,
+    /// Whether a statement fails if one of its parameters gets no value. If false, a named parameter is then NULL.
+    pub requires_all_names: bool,
+    /// Whether a column of text refuses a BLOB that the client has spelled as a string.
+    pub refuses_spelled_blobs: bool,
+    /// Whether comments and semicolons after the last statement of a text are skipped. If false, they count as a
+    /// statement, so the one before them returns no rows, and a read runs only to its first row.
+    pub skips_trailing_comments: bool,
+    /// Whether `secure_delete` is obeyed, and other pragmas that would be ignored are refused if they promise something,
+    /// or don't exist. If false, all of these are ignored.
+    pub keeps_promises_of_pragmas: bool,
+    /// Whether the work within a function counts towards the budget.
+    pub charges_functions: bool,
+    /// Whether a page that has listed free pages is filled with zeros when it is reused.
+    pub clears_reused_trunks: bool,
 }
 
 impl Rules {
@@ -114,6 +131,12 @@ impl Rules {
             keeps_rowids_together: version >= ROWIDS_TOGETHER,
             has_added_functions: version >= EXTENDED,
             knows_undeclared_shadows: version >= EXTENDED,
+            requires_all_names: version >= SLIPS_FAIL,
+            refuses_spelled_blobs: version >= SLIPS_FAIL,
+            skips_trailing_comments: version >= SLIPS_FAIL,
+            keeps_promises_of_pragmas: version >= SLIPS_FAIL,
+            charges_functions: version >= SLIPS_FAIL,
+            clears_reused_trunks: version >= SLIPS_FAIL,
         }
     }
 }

@@ -5,7 +5,7 @@
 //!     before   after   now
 //! b     1        2      2     the value is reverted to 1
 //! n     1        1      3     the write hasn't changed the value, so it stays as it is now
-//! n     1        2      1     a later write has already changed it back
+//! n     1        2      1     a later write has changed it back: it stays, and is noted in `returned` as a conflict
 //! x     1        2      3     a later write has changed it again: a conflict, and it stays as it is now
 //! ```
 
@@ -133,6 +133,18 @@ impl Planner<'_> {
         });
         let merged = about_row(&fingerprint::of(values));
         states.run(&format!("UPDATE main.change AS w SET fate={fate}, merged={merged} WHERE {changed}"))?;
+        // The data of a module, such as the number of its rows, isn't written by clients.
+        if pair.owner.is_none() && pair.stands_for.is_none() {
+            let letters = (0..before.columns.len()).map(|position| {
+                let values = [(after, "a"), (now, "n")].map(|(table, alias)| pair.counterpart(table, position, alias));
+                let [Some(new), Some(present)] = values else { return "'n'".into() };
+                let [old, new, present] = [before.value("b", position), new, present].map(|it| fingerprint::of([it]));
+                format!("iif({old}<>{new} AND {old}={present},'x','n')")
+            });
+            let rows = format!("{own} AND w.new NOT NULL AND (fate={IsBack} OR merged NOT NULL)");
+            states
+                .run(&format!("UPDATE main.change AS w SET returned={} WHERE {rows}", about_row(&joined(letters))))?;
+        }
         self.keep_new_values(pair, now, scope)
     }
 

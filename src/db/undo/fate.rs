@@ -33,12 +33,17 @@ pub(super) const STAYS: &str = "fate > 1";
 /// The SQL condition that a row of `change`, or one of its values, can't be reverted.
 pub(super) const CONFLICTS: &str = "(fate > 1 OR fate = 0 AND cells GLOB '*x*')";
 
+/// The SQL condition that a later write has changed a value of a row of `change` back to the old one. There is nothing
+/// left to revert, but the undo isn't exact: that write may not have been a correction, as when a counter goes down for an
+/// order, and up for a return.
+pub(super) const HAS_RETURNED: &str = "returned GLOB '*x*'";
+
 impl Fate {
     /// The description of each fate for clients. The first one is shown for a row that is reverted except for some of
     /// its values.
     pub(super) const REASONS: [&str; 18] = [
         "some of its values were changed since; only the others go back",
-        "it is as it was",
+        "it was changed since, back to its old values, which may be by chance",
         "it was changed since",
         "it was deleted since",
         "rows were deleted since, and it may be a new one that has got the same number",

@@ -73,7 +73,7 @@ impl Planner<'_> {
         let places = numbered("n", now.place.len());
         let update = |other: &Table, prefix: &str, fate: String, place: String, condition: &str| {
             states.run(&format!(
-                "UPDATE main.change AS w SET cells=NULL, merged=NULL, \
+                "UPDATE main.change AS w SET cells=NULL, merged=NULL, returned=NULL, \
                  (fate,{places})=(SELECT {fate},{place} FROM {} o LEFT JOIN {} n ON {} WHERE {}) WHERE {} AND {condition}",
                 other.path(),
                 now.path(),

@@ -3,7 +3,7 @@
 use sha2::{Digest, Sha256};
 
 use super::change::{Change, SchemaChange};
-use super::fate::{CONFLICTS, Fate};
+use super::fate::{CONFLICTS, Fate, HAS_RETURNED};
 use super::pairs::{Pair, Way};
 use super::schema::Table;
 use super::{Planner, Result, fingerprint, list};
@@ -131,7 +131,7 @@ impl Planner<'_> {
         };
         for pair in self.pairs.iter().filter(is_shown) {
             let going = CHANGES.map(|(_, change)| format!("{} AND {change}", pair.going()));
-            let staying = format!("w.pair={} AND {CONFLICTS}", pair.number);
+            let staying = format!("w.pair={} AND ({CONFLICTS} OR {HAS_RETURNED})", pair.number);
             let count = |rows: &str| {
                 self.states
                     .value::<i64>(&format!("SELECT count(*) FROM main.change w WHERE {rows}"))
@@ -185,12 +185,11 @@ impl Planner<'_> {
     }
 
     fn conflicts(&self) -> Result<String> {
-        let print = fingerprint::of(["pair", "old", "new", "fate=0", "replace(cells,'b','n')"].map(String::from));
-        let mut query = self
-            .states
-            .connection
-            .raw
-            .prepare(&format!("SELECT hex({print}) FROM main.change WHERE {CONFLICTS} ORDER BY id"))?;
+        let print =
+            fingerprint::of(["pair", "old", "new", "fate=0", "replace(cells,'b','n')", "returned"].map(String::from));
+        let mut query = self.states.connection.raw.prepare(&format!(
+            "SELECT hex({print}) FROM main.change WHERE {CONFLICTS} OR {HAS_RETURNED} ORDER BY id"
+        ))?;
         let mut digest = Sha256::new_with_prefix([self.migration.reach as u8]);
         for print in query.query_map([], |row| row.get::<_, String>(0))? {
             digest.update(print?);
@@ -229,11 +228,13 @@ impl Planner<'_> {
                 .query_row([id], |row| (0..shown.columns.len()).map(|at| row.get_ref(at).map(cut)).collect())
         };
         let sql = format!(
-            "SELECT id, fate, coalesce(cells,''), old NOT NULL, new NOT NULL, n0 NOT NULL FROM main.change w WHERE {condition} ORDER BY id LIMIT {count}"
+            "SELECT id, fate, coalesce(cells,returned,''), coalesce(returned,''), old NOT NULL, new NOT NULL, n0 NOT NULL FROM main.change w WHERE {condition} ORDER BY id LIMIT {count}"
         );
-        for (id, fate, cells, has_old, has_new, has_now) in
-            self.states.rows(&sql, |row| <(i64, u8, String, bool, bool, bool)>::try_from(row))?
+        for (id, fate, cells, returned, has_old, has_new, has_now) in
+            self.states.rows(&sql, |row| <(i64, u8, String, String, bool, bool, bool)>::try_from(row))?
         {
+            let has_returned = |at: usize| returned.as_bytes().get(at) == Some(&b'x');
+            let cells = cells.char_indices().map(|(at, letter)| if has_returned(at) { 'x' } else { letter }).collect();
             let current = || read(if has_now { 2 } else { 1 }, id);
             let sample = match (has_old, has_new) {
                 (true, false) => Sample { change: Change::Added, row: read(0, id)?, now: None },

@@ -30,7 +30,7 @@ fn writer(directory: &TempDir, rules: Rules, schema: &[&str]) -> Writer {
 fn run(writer: &mut Writer, sqls: &[(&str, i64)], transaction: bool, stream: Option<StreamState>) -> Option<Executed> {
     let statement = |&(sql, value): &(&str, i64)| Statement {
         sql: sql.into(),
-        parameters: vec![Parameter { value: Some(Value::Integer(value)), name: String::new() }],
+        parameters: vec![Parameter { value: Some(Value::Integer(value)), name: String::new(), is_spelled: false }],
     };
     let options = Options { limits: &Limits::default(), reads: Reads::Rows, wants_rows: true, shares: true, stream };
     writer.execute(&Execute { statements: sqls.iter().map(statement).collect(), transaction }, &options).unwrap()
@@ -71,11 +71,13 @@ fn a_join_keeps_its_plan_for_other_values() {
 }
 
 #[test]
-fn a_parameter_without_an_argument_forgets_its_last_value() {
+fn under_earlier_rules_a_parameter_without_an_argument_forgets_its_last_value() {
     let directory = TempDir::new().unwrap();
-    let mut writer = writer(&directory, Rules::CURRENT, &["CREATE TABLE t(a, b)"]);
+    let mut writer =
+        writer(&directory, Rules { requires_all_names: false, ..Rules::CURRENT }, &["CREATE TABLE t(a, b)"]);
     for names in [["a", "b"], ["a", "misspelled"]] {
-        let parameters = names.map(|name| Parameter { value: Some(Value::Integer(7)), name: name.into() }).into();
+        let parameters =
+            names.map(|name| Parameter { value: Some(Value::Integer(7)), name: name.into(), is_spelled: false }).into();
         let statements = [Statement { sql: "INSERT INTO t VALUES (:a, :b)".into(), parameters }].into();
         let options =
             Options { limits: &Limits::default(), reads: Reads::Counts, wants_rows: true, shares: false, stream: None };

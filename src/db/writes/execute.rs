@@ -28,7 +28,7 @@ use crate::reads::read_memory;
 use crate::semantics::authorizer::seen;
 use crate::semantics::growth::{self, Count};
 use crate::semantics::{budget, entry};
-use rqlite_base::sql::{AlterColumn, Lines};
+use rqlite_base::sql::{AlterColumn, Lines, has_statement};
 
 /// Limit in bytes on the rows that one request returns, if its entry sets no lower one. A statement that exceeds it
 /// fails, on every node.
@@ -40,6 +40,9 @@ const VALUE_BYTES: usize = size_of::<Value>();
 /// The fixed size with which a pragma's answer counts towards the limit on rows, if its real size may differ between
 /// nodes. The longest usual answer is that of `function_list`.
 const LOCAL_ANSWER_BYTES: usize = 64 << 10;
+
+/// The error of a request that has begun a transaction, and hasn't ended it.
+pub const STILL_OPEN: &str = "transaction still open at the end of the request: rolled back";
 
 /// Result of a request.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -61,6 +64,9 @@ pub struct Executed {
     pub rows_deleted: u64,
     /// For a loaded SQL text: where the statement is that has failed.
     pub error_lines: Option<Lines>,
+    /// For queued requests that share an entry: the position of the last statement of each that has failed with
+    /// [`STILL_OPEN`]. The last request has that as the `error`.
+    pub left_open: Vec<usize>,
 }
 
 /// What a request returns for its reads.
@@ -159,10 +165,13 @@ impl<'a> Run<'a> {
         }
         let separates = !is_transaction && self.writer.rules.separates_queued_requests;
         for (number, statement) in self.request.statements.iter().enumerate() {
-            if separates && self.request.statements.begins_request(number) {
-                self.writer.end_queued_request()?;
+            if separates && self.request.statements.begins_request(number) && self.writer.end_queued_request()? {
+                self.executed.left_open.push(number - 1);
             }
-            let statement = statement.map_err(|error| Fault(format!("a statement can't be decoded: {error}")))?;
+            let mut statement = statement.map_err(|error| Fault(format!("a statement can't be decoded: {error}")))?;
+            if !self.writer.rules.refuses_spelled_blobs {
+                statement.parameters.iter_mut().for_each(|parameter| parameter.is_spelled = false);
+            }
             if statement.sql.is_empty() {
                 continue;
             }
@@ -200,8 +209,7 @@ impl<'a> Run<'a> {
         }
         if !self.writer.is_sharing() && !self.writer.connection.is_autocommit() {
             self.writer.roll_back()?;
-            let error = "transaction still open at the end of the request: rolled back";
-            self.executed.error.get_or_insert_with(|| error.into());
+            self.executed.error.get_or_insert_with(|| STILL_OPEN.into());
         }
         Ok(())
     }
@@ -250,7 +258,7 @@ impl<'a> Run<'a> {
             // must remain one, so that existing entries keep their results.
             if let Some(statement) = self.writer.stream.and_then(|_| AlterColumn::of(rest)) {
                 let result = self.alter_column(&statement, parameters)?;
-                rest = rest[statement.tail..].trim_start();
+                rest = self.next_statement(&rest[statement.tail..]);
                 if rest.is_empty() {
                     return Ok(result);
                 }
@@ -258,7 +266,7 @@ impl<'a> Run<'a> {
             }
             let (cached, tail) = self.writer.prepare(rest).inspect_err(|_| self.is_unprepared = true)?;
             let is_first = rest.len() == text.len();
-            rest = rest[tail..].trim_start();
+            rest = self.next_statement(&rest[tail..]);
             self.is_last = rest.is_empty();
             self.is_only = is_first && self.is_last;
             if is_first && self.options.reads == Reads::Rows {
@@ -275,6 +283,11 @@ impl<'a> Run<'a> {
                 return Ok(result);
             }
         }
+    }
+
+    /// Returns what is left to run of the `rest` of a text.
+    fn next_statement<'t>(&self, rest: &'t str) -> &'t str {
+        if self.writer.rules.skips_trailing_comments && !has_statement(rest) { "" } else { rest.trim_start() }
     }
 
     /// Runs libSQL's ALTER COLUMN, which SQLite can't prepare.
@@ -326,8 +339,8 @@ impl<'a> Run<'a> {
             return Err(Failure::Result(too_few_arguments(wanted, got)));
         }
         check_names(parameters).map_err(Failure::Result)?;
-        statement.bind(parameters, start)?;
-        Ok(wanted)
+        let lack = statement.bind(parameters, start)?.filter(|_| self.writer.rules.requires_all_names);
+        lack.map_or(Ok(wanted), |error| Err(Failure::Result(error)))
     }
 
     /// Runs a statement of `text`, and caches it.

@@ -212,7 +212,7 @@ impl Replay {
     pub fn run(&mut self, request: &Request, now_ms: u64, seed: &[u8]) -> Result<Vec<SqlError>, Error> {
         fault::clear();
         entry::scope(now_ms, seed, || {
-            entry::use_machine_zone();
+            entry::set_zone(entry::Zone::OfMachine);
             self.request(request)
         })
     }
@@ -346,7 +346,7 @@ impl Replay {
             if bound + wanted > parameters.len() && !(binds_nulls && parameters.is_empty()) {
                 return Ok(Err(too_few_arguments(wanted, parameters.len())));
             }
-            let mut ran = statement.bind(parameters, bound);
+            let mut ran = statement.bind(parameters, bound).map(drop);
             bound += wanted;
             if !is_query || matches!(rest, [] | [0, ..]) {
                 ran = ran.and_then(|()| run(&mut statement, is_query));

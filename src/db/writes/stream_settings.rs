@@ -11,7 +11,8 @@ use crate::binding::value::{StatementResult, Value};
 use crate::command::{RowCounts, StreamState};
 
 /// Pragmas that change what a write does, so log entries contain them.
-pub const LOGGED: [&str; 4] = ["defer_foreign_keys", "foreign_keys", "legacy_alter_table", "recursive_triggers"];
+pub const LOGGED: [&str; 5] =
+    ["defer_foreign_keys", "foreign_keys", "legacy_alter_table", "recursive_triggers", "secure_delete"];
 
 /// Pragmas that the leader enforces itself, before a statement runs.
 const OBEYED: [&str; 2] = ["busy_timeout", "query_only"];
@@ -100,7 +101,7 @@ impl StreamSettings {
 
     /// Returns what a log entry says about a stream with these settings and `counts`.
     pub fn state(&self, counts: RowCounts) -> StreamState {
-        let [defer_foreign_keys, foreign_keys, legacy_alter_table, recursive_triggers] =
+        let [defer_foreign_keys, foreign_keys, legacy_alter_table, recursive_triggers, secure_delete] =
             LOGGED.map(|name| self.is_on(name));
         StreamState {
             foreign_keys,
@@ -109,6 +110,7 @@ impl StreamSettings {
             defer_foreign_keys,
             recursive_triggers,
             legacy_alter_table,
+            secure_delete,
             counts: Some(counts),
             request: 0,
         }

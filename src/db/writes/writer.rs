@@ -19,11 +19,11 @@ use crate::command::{Limits, StreamState};
 use crate::files::main_file::COUNTERS;
 use crate::reads::current::SchemaChanges;
 use crate::semantics::authorizer::seen;
-use crate::semantics::budget;
 use crate::semantics::determinism::NO_ROWID;
 use crate::semantics::growth::{self, Count};
 use crate::semantics::pragmas::PAGES_MAX;
 use crate::semantics::rules::Rules;
+use crate::semantics::{budget, entry};
 use crate::transactions::rowids::replay::PassedOver;
 use crate::transactions::table_set::TableSet;
 
@@ -41,6 +41,7 @@ pub struct Writer {
     pub(crate) counters: Counters,
     pub(crate) shared: Shared,
     pub(crate) foreign_keys: ForeignKeys,
+    pub(crate) erasure: Erasure,
     pub(crate) rules: Rules,
     /// `None`: changes of rows aren't recorded.
     pub(crate) capture: Option<Capture>,
@@ -83,6 +84,15 @@ pub(crate) struct ForeignKeys {
     pub(crate) are_off_in_transaction: bool,
     /// The current value of the switch in SQLite that makes `DROP TABLE` leave the rows of other tables alone.
     pub(crate) drop_spares_children: bool,
+}
+
+/// The writer's state about `secure_delete` ([`crate::semantics::erasure`]).
+#[derive(Default)]
+pub(crate) struct Erasure {
+    pub(crate) is_on_in_cluster: bool,
+    /// What the last run of a request has left the cluster's setting at. A request may run twice, and must then begin
+    /// with the same setting again.
+    pub(crate) after_request: Option<bool>,
 }
 
 /// State of the shared transaction ([`super::shared`]).
@@ -131,6 +141,7 @@ impl Writer {
             counters: Counters::default(),
             shared: Shared::default(),
             foreign_keys: ForeignKeys::default(),
+            erasure: Erasure::default(),
             rules: Rules::CURRENT,
             capture: None,
             are_statistics_owned: false,
@@ -175,6 +186,8 @@ impl Writer {
                 (Switch::SamplesParameters, !rules.keeps_plans),
                 (Switch::LacksAddedFunctions, !rules.has_added_functions),
                 (Switch::OnlyDeclaredShadows, !rules.knows_undeclared_shadows),
+                (Switch::WorksForFree, !rules.charges_functions),
+                (Switch::KeepsReusedTrunks, !rules.clears_reused_trunks),
             ] {
                 rusqlite::set_switch(&self.connection.raw, switch, is_on).map_err(Fault::of)?;
             }
@@ -255,7 +268,9 @@ impl Writer {
         self.page_changes_before = page_changes(&self.connection.raw);
         self.limit_size(limits.max_bytes)?;
         self.connection.begin_request();
+        entry::set_local_time(limits.local_time);
         self.reset_foreign_keys()?;
+        self.begin_erasure()?;
         self.resume_stream();
         self.connection.budget.begin_request(limits.request_steps);
         if is_open {
@@ -277,14 +292,16 @@ impl Writer {
     }
 
     /// Ends one of the queued requests that share an entry. These requests come from different clients, so the next
-    /// request must not inherit this one's open transaction, temporary tables or pragmas.
-    pub(crate) fn end_queued_request(&mut self) -> Result<(), Fault> {
+    /// request must not inherit this one's open transaction, temporary tables or pragmas. Returns whether a
+    /// transaction was still open, and is rolled back.
+    pub(crate) fn end_queued_request(&mut self) -> Result<bool, Fault> {
         // Only plain writes share a transaction, and they leave nothing behind.
         if self.is_sharing() {
-            return Ok(());
+            return Ok(false);
         }
+        let is_open = !self.connection.is_autocommit();
         self.roll_back()?;
-        self.clean_up()
+        self.clean_up().map(|()| is_open)
     }
 
     /// Undoes what the statements since the last call have done to the connection.
@@ -295,6 +312,7 @@ impl Writer {
             seen |= seen::SCHEMA;
         }
         if seen & seen::PRAGMA != 0 {
+            self.note_erasure();
             // These pragmas take effect while they are prepared, even if the statement then fails or is an EXPLAIN.
             self.internal(
                 "PRAGMA recursive_triggers=0; PRAGMA defer_foreign_keys=0; PRAGMA legacy_alter_table=0; \

@@ -29,7 +29,7 @@ const LIMITS: [&str; 4] = ["hard_heap_limit", "mmap_size", "soft_heap_limit", "t
 
 /// Pragmas that would change the results of later statements, and that a stream can't change. Many applications set
 /// them to SQLite's default when they connect.
-const FIXED: [&str; 8] = [
+const FIXED: [&str; 9] = [
     "case_sensitive_like",
     "count_changes",
     "empty_result_callbacks",
@@ -37,6 +37,7 @@ const FIXED: [&str; 8] = [
     "ignore_check_constraints",
     "reverse_unordered_selects",
     "short_column_names",
+    "trusted_schema",
     "writable_schema",
 ];
 
@@ -70,8 +71,6 @@ impl Handling {
                 question()
             }
             ("journal_mode", Some(_)) => Err(Error::text("disallowed pragma: the journal mode is always WAL")),
-            ("trusted_schema", Some(value)) if is_on(value) => Ok(Self::Nothing),
-            ("trusted_schema", Some(_)) => fixed(),
             (name, Some(value)) if sets_what_always_holds(name, value) => Ok(Self::Nothing),
             (name, Some(_)) if FIXED.contains(&name) => fixed(),
             // Only the database knows whether the requested value is already in effect.

@@ -119,9 +119,13 @@ impl Step {
         if named.iter().any(|argument| argument.name.is_empty()) {
             text = Err(Error::arguments("the name of an argument is empty"));
         }
-        let by_position =
-            args.into_iter().flat_map(|list| list.0).map(|value| Parameter { value: value.0, name: String::new() });
-        let by_name = named.into_iter().map(|Named { name, value }| Parameter { value: value.0, name });
+        let by_position = args.into_iter().flat_map(|list| list.0).map(|value| Parameter {
+            value: value.0,
+            name: String::new(),
+            is_spelled: false,
+        });
+        let by_name =
+            named.into_iter().map(|Named { name, value }| Parameter { value: value.0, name, is_spelled: false });
         let wanted = if want_rows == Some(false) { Wanted::Counts } else { Wanted::Rows };
         Self { condition, arguments: by_position.chain(by_name).collect(), wanted, ..Self::new(text) }
     }

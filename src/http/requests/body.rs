@@ -130,7 +130,7 @@ fn statement(json: &mut Jiter, peek: Peek) -> Result<Statement, Error> {
         if peek == Peek::Object {
             parameters.extend(named_parameters(json)?);
         } else {
-            parameters.push(Parameter { name: String::new(), value: value(json, peek)? });
+            parameters.push(parameter(json, peek)?);
         }
         if parameters.len() > PARAMETERS_MAX {
             return Err(Error::TooManyParameters);
@@ -146,13 +146,20 @@ fn named_parameters(json: &mut Jiter) -> Result<impl Iterator<Item = Parameter> 
     let mut key = json.known_object()?.map(str::to_string);
     while let Some(name) = key {
         let peek = json.peek()?;
-        named.insert(name, value(json, peek)?);
+        named.insert(name, parameter(json, peek)?);
         if named.len() > PARAMETERS_MAX {
             return Err(Error::TooManyParameters);
         }
         key = json.next_key()?.map(str::to_string);
     }
-    Ok(named.into_iter().map(|(name, value)| Parameter { name, value }))
+    Ok(named.into_iter().map(|(name, parameter)| Parameter { name, ..parameter }))
+}
+
+/// Parses a parameter, without a name.
+fn parameter(json: &mut Jiter, peek: Peek) -> Result<Parameter, Error> {
+    let value = value(json, peek)?;
+    let is_spelled = peek == Peek::String && matches!(value, Some(Value::Blob(_)));
+    Ok(Parameter { name: String::new(), value, is_spelled })
 }
 
 /// Parses the value of a parameter; `None` is NULL.

@@ -55,7 +55,8 @@ pub(crate) struct Description {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// Quirk: as in rqlite, a flag is on if its name is present, whatever its value: `?pretty=false` turns `pretty` on.
+    /// Quirk: as in rqlite, a flag is on if its name is present: `?pretty=false` turns `pretty` on. Where that would do
+    /// harm, such a value is refused.
     Flag,
     Duration,
     Number,
@@ -210,7 +211,7 @@ impl Execution {
 parameters! {
     /// What an endpoint takes that reads the present.
     pub(crate) struct Consistency {
-        /// The consistency level of reads. Case doesn't matter, and an unknown value means `weak`, the default.
+        /// The consistency level of reads. Case doesn't matter. The default is `weak`.
         pub level: ConsistencyLevel,
         /// Maximum staleness at the level `none`.
         pub freshness: Option<go::Duration>,
@@ -245,10 +246,7 @@ mod tests {
     #[test]
     fn levels_ignore_case() {
         use ConsistencyLevel::{Auto, Linearizable, None, Weak};
-        let levels = ["none", "Weak", "LINEARIZABLE", "auto", "bogus", ""];
-        assert_eq!(
-            levels.map(|text| ConsistencyLevel::parse(Some(text))),
-            [None, Weak, Linearizable, Auto, Weak, Weak]
-        );
+        let levels = ["none", "Weak", "LINEARIZABLE", "auto", ""];
+        assert_eq!(levels.map(|text| ConsistencyLevel::parse(Some(text))), [None, Weak, Linearizable, Auto, Weak]);
     }
 }

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::rows::{RowError, Rows};
+use self::rows::{Infinity, Rows};
 use super::slow::SlowLog;
 use crate::requests::params::Options;
 use rqlite_base::go::json_writer::{Json, Mark};
@@ -277,18 +277,12 @@ impl Writer {
         }
         let mut statement = self.statement.take().expect("no result was begun for this row");
         statement.rows.count(&mut self.json, row);
-        let written = match self.reserve(&statement.rows, row) {
-            Ok(()) => statement.rows.write(&mut self.json, row),
-            Err(refusal) => Err(RowError::Value(refusal.to_string())),
-        };
+        let written = self.reserve(&statement.rows, row).map(|()| statement.rows.write(&mut self.json, row));
         self.statement = Some(statement);
-        written.map_err(|error| match error {
-            RowError::Value(text) => text,
-            RowError::Infinity(text) => {
-                let broken = if self.json.is_taken() { Broken::Sent } else { Broken::Unsent(text.clone()) };
-                self.broken = Some(broken);
-                text
-            }
+        written.map_err(|refusal| refusal.to_string())?.map_err(|Infinity(text)| {
+            let broken = if self.json.is_taken() { Broken::Sent } else { Broken::Unsent(text.clone()) };
+            self.broken = Some(broken);
+            text
         })
     }
 

@@ -136,6 +136,7 @@ impl Failure {
             E::Standby | E::StandbyLevel => Failure::Standby(cause),
             E::DisallowedPragma => Failure::DisallowedPragma,
             E::Refused(why) => Failure::Refused(why.clone()),
+            E::NoSuchTable(_) => Failure::Invalid(cause),
             E::DiskLow => Failure::DiskLow,
             E::LoadInProgress => Failure::BackupBlockedByLoad,
             E::LoadAlreadyInProgress => Failure::LoadInProgress,

@@ -25,7 +25,8 @@ pub(crate) enum Form {
     Quoted,
     /// A text cell of a sheet.
     Label,
-    /// A JSON string, or a quoted value in a column where quotes mark strings (see [`super::quoting`]).
+    /// A JSON string, an escaped formula, or a quoted value in a column where quotes mark strings (see
+    /// [`super::quoting`]).
     Literal,
     /// A number of JSON or of a sheet. Its decimal separator is always a point.
     Number,

@@ -2,13 +2,14 @@
 
 use std::io::{Read, Seek, SeekFrom};
 
-use super::cell::{Row, TakeRow};
+use super::cell::{Form, Row, TakeRow};
 use super::csv::{self, SEPARATORS};
 use super::json;
 use super::options::{Limits, Options};
 use super::workbook::{self, Sheet};
 use crate::Error;
 use crate::encoding::{self, DetectedEncoding, Utf8};
+use rqlite_base::escape;
 use rqlite_base::sql::words;
 
 /// Number of bytes in which the separator is searched.
@@ -24,12 +25,11 @@ pub(crate) enum Format {
         separator: u8,
         has_quotes: bool,
         has_escapes: bool,
+        /// Number of escaped formulas that the last pass has restored. `None`: they keep their apostrophes.
+        unescaped: Option<u64>,
     },
     /// `names` has the keys that were seen so far.
-    Json {
-        is_array: bool,
-        names: Vec<String>,
-    },
+    Json { is_array: bool, names: Vec<String> },
 }
 
 impl<R: Read + Seek> Source<R> {
@@ -64,7 +64,8 @@ impl<R: Read + Seek> Source<R> {
         let separated = |separator: u8| {
             // In the default formats of PostgreSQL and MySQL, quotes are ordinary characters.
             let lacks_quotes = options.lacks_quotes || (has_escapes && separator == b'\t');
-            Format::Separated { separator, has_quotes: !lacks_quotes, has_escapes }
+            let unescaped = (!options.is_literal()).then_some(0);
+            Format::Separated { separator, has_quotes: !lacks_quotes, has_escapes, unescaped }
         };
         let words = SEPARATORS.iter().find(|(known, _)| Some(*known) == separator).map(|(_, words)| words.to_string());
         let (format, description) = match (json_start(&start).filter(|_| !options.is_exact && !has_escapes), separator)
@@ -87,12 +88,18 @@ impl<R: Read + Seek> Source<R> {
         };
         match format {
             Format::Json { is_array, names } => json::for_each_row(text, *is_array, row_max, names, take),
-            Format::Separated { separator, has_quotes, has_escapes } => {
+            Format::Separated { separator, has_quotes, has_escapes, unescaped } => {
                 let mut rows = csv::Rows::new(text, *separator, row_max);
                 rows.has_quotes &= *has_quotes;
                 rows.has_escapes = *has_escapes;
                 let mut row = Row::default();
-                while rows.next(&mut row)? && take(&mut row)? {}
+                *unescaped = unescaped.and(Some(0));
+                while rows.next(&mut row)? {
+                    *unescaped = unescaped.map(|count| count + unescape_formulas(&mut row));
+                    if !take(&mut row)? {
+                        break;
+                    }
+                }
                 Ok(rows.lines)
             }
         }
@@ -102,6 +109,14 @@ impl<R: Read + Seek> Source<R> {
         match self {
             Source::Text { format: Format::Separated { separator, .. }, .. } => Some(*separator),
             _ => None,
+        }
+    }
+
+    /// Returns how many escaped formulas the last pass has restored.
+    pub(crate) fn unescaped(&self) -> u64 {
+        match self {
+            Source::Text { format: Format::Separated { unescaped: Some(count), .. }, .. } => *count,
+            _ => 0,
         }
     }
 
@@ -126,6 +141,21 @@ impl<R: Read + Seek> Source<R> {
         let reads = non_ascii.map_or(String::new(), |text| format!(", which reads '{text}'"));
         Some(format!("line {line} isn't UTF-8, so the encoding is a guess: {name}{reads}; --encoding names another"))
     }
+}
+
+/// Drops the apostrophes that an export has put before formulas, and returns their number. An export quotes these
+/// cells, and escapes only strings, so `"'-5"` isn't a number.
+fn unescape_formulas(row: &mut Row) -> u64 {
+    let mut count = 0;
+    for cell in row.cells.iter_mut().filter(|cell| cell.form == Form::Quoted) {
+        let text = escape::unescaped_cell(&cell.text);
+        if text.len() < cell.text.len() {
+            cell.text = text.to_string();
+            cell.form = Form::Literal;
+            count += 1;
+        }
+    }
+    count
 }
 
 fn from_start<R: Seek>(file: &mut R) -> Result<&mut R, Error> {

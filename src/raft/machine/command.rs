@@ -142,7 +142,9 @@ impl Machine {
         let writer = self.database.writer();
         self.applied.foreign_keys = writer.foreign_keys();
         self.applied.next_auto_vacuum = writer.next_auto_vacuum();
+        self.applied.secure_delete = writer.secure_delete();
         self.current.set_foreign_keys(self.applied.foreign_keys);
+        self.current.set_secure_delete(self.applied.secure_delete);
     }
 
     fn count(&self, request: &Execute, reads: Reads, executed: &Executed) {
@@ -321,7 +323,7 @@ impl Machine {
         };
         if executed.changed {
             self.applied.last_change = Some(log_id);
-            self.outcomes.lock().note_undo(log_id.index, outline.unwrap_or_default());
+            self.applied.undos.note(&self.applied.timeline, log_id.index, outline.unwrap_or_default());
         }
         Ok(Response::Executed(executed))
     }

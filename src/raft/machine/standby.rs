@@ -46,7 +46,8 @@ impl Machine {
         self.unless_faulted(|machine| {
             machine.database.raise_format_version(first.format_version)?;
             machine.leave_log(&first)?;
-            machine.applied = first;
+            let Applied { undos, secure_delete, .. } = machine.applied.clone();
+            machine.applied = Applied { undos, secure_delete, ..first };
             machine.follow_applied()?;
             machine.observe(None);
             Ok(())

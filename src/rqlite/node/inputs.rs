@@ -112,7 +112,7 @@ pub(super) async fn read_auto(world: &World, config: &mut Config) -> Result<Opti
     if let Some(restore) = &mut auto.restore {
         restore.if_exists |= config.has_backup_flag;
         if let Some(at) = &config.restore_at {
-            restore.at = Target::parse(at, world.clock.now()).map_err(|why| Error::Restore(format!("-at: {why}")))?;
+            restore.at = Target::parse(at, &*world.clock).map_err(|why| Error::Restore(format!("-at: {why}")))?;
         }
     }
     Ok(Some(auto))

@@ -4,6 +4,7 @@
 //! tries no other host: a write may have happened, so the user has to decide. Bodies are streamed in both directions.
 
 use std::fs::File;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
@@ -11,7 +12,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
@@ -57,6 +58,10 @@ pub(crate) struct Client {
     prefix: String,
     authorization: Option<HeaderValue>,
     timeout: Option<Duration>,
+    /// A random number that marks the writes of this shell, so that `.undo` finds them.
+    number: u64,
+    /// When the shell has started.
+    pub began: Instant,
 }
 
 /// A request. `path` may contain a query, and is appended to the prefix.
@@ -228,6 +233,8 @@ impl Client {
             current: 0,
             prefix: options.prefix.clone(),
             authorization,
+            number: RandomState::new().hash_one(std::process::id()).max(1),
+            began: Instant::now(),
             timeout: options.timeout,
         })
     }
@@ -290,7 +297,8 @@ impl Client {
         let mut message = hyper::Request::builder()
             .method(&request.method)
             .uri(uri)
-            .header(USER_AGENT, format!("rqlite/{RQLITE_VERSION}"));
+            .header(USER_AGENT, format!("rqlite/{RQLITE_VERSION}"))
+            .header("x-rqlite-client", self.number);
         if let Some(content_type) = request.content_type {
             message = message.header(CONTENT_TYPE, content_type);
         }

@@ -15,6 +15,7 @@ use crate::connection::results::{Names, Sink, Value};
 use crate::error::Error;
 use crate::files::target_file::TargetFile;
 use crate::names;
+use crate::output::formulas::Formulas;
 use crate::output::measure::Measure;
 use crate::output::render::Writer;
 use crate::session::Session;
@@ -39,8 +40,8 @@ const FORMATS: &[(&str, Mode)] = &[
 /// What the user has asked for, beside the file and the rows.
 #[derive(Clone, Copy, Default)]
 struct Options {
-    /// Whether an apostrophe is put before strings that a spreadsheet would run as formulas.
-    escapes_formulas: bool,
+    /// Whether strings are written exactly, even if a spreadsheet would run them or Markdown would format them.
+    is_raw: bool,
     /// Whether the file begins with a byte-order mark. Without one, Excel doesn't read a CSV file as UTF-8.
     has_bom: bool,
     /// Whether BLOBs are written as hex instead of base64.
@@ -70,18 +71,31 @@ pub(crate) async fn export(session: &mut Session, argument: Option<&str>) -> Res
     // An empty field is NULL in most programs, and in `.import`.
     let null = session.settings.null.clone().or_else(|| (mode == Mode::Csv).then(String::new));
     let target = table.clone().or_else(|| session.settings.table.clone());
-    let settings = Settings { mode, null, table: target, timer: false, widths: Vec::new(), ..session.settings.clone() };
+    let settings = Settings {
+        mode,
+        null,
+        table: target,
+        timer: false,
+        widths: Vec::new(),
+        keeps_markup: options.is_raw,
+        ..session.settings.clone()
+    };
     let mut columns = Columns::default();
     query(session, &settings, &format!("SELECT * FROM {source} LIMIT 0")).await?.parse(&mut columns)?;
-    if let Some(table) = table.filter(|_| mode == Mode::Insert) {
+    if let Some(table) = table.as_ref().filter(|_| mode == Mode::Insert) {
         // SQLite refuses an INSERT that names a generated column.
-        let sql = format!("SELECT name FROM pragma_table_xinfo({}) WHERE hidden IN (2, 3)", literal(&table));
+        let sql = format!("SELECT name FROM pragma_table_xinfo({}) WHERE hidden IN (2, 3)", literal(table));
         let mut generated = Names::default();
         query(session, &settings, &sql).await?.parse(&mut generated)?;
         columns.names.retain(|name| !generated.0.contains(name));
     }
     let mut rows = fetch(session, &settings, &columns, &source).await?;
+    if table.is_none() && matches!(mode, Mode::Json | Mode::JsonLines) && columns.may_be_renamed() {
+        // The keys are those of the mode `json`, which are made of the query's own names.
+        query(session, &settings, what).await?.parse(&mut columns)?;
+    }
 
+    let formulas = Formulas::default();
     let mut out = BufWriter::with_capacity(64 << 10, file);
     let mut export =
         Export { rows: &mut rows, interrupts: &session.interrupts, options, has_blobs: false, has_lost_bytes: false };
@@ -90,7 +104,7 @@ pub(crate) async fn export(session: &mut Session, argument: Option<&str>) -> Res
     }
     let count = match mode {
         Mode::Insert => export.inserts(&columns.names, &settings, &mut out)?,
-        Mode::Csv => export.csv(&columns, &settings, &mut out)?,
+        Mode::Csv => export.csv(&columns, &settings, (!options.is_raw).then_some(&formulas), &mut out)?,
         _ => export.rendered(&columns.names, &settings, &mut out)?,
     };
     if export.has_blobs {
@@ -104,25 +118,28 @@ pub(crate) async fn export(session: &mut Session, argument: Option<&str>) -> Res
     }
     out.flush()?;
     out.into_inner().map_err(|error| error.into_error())?.finish()?;
+    formulas.report(&name);
     session.print(&format!("{count} {} exported\n", if count == 1 { "row" } else { "rows" }))
 }
 
 /// Parses the options at the beginning of `text`, and returns what follows them.
 fn options(mut text: &str) -> Result<(Options, &str), Error> {
+    crate::set::refuse_late_raw(text)?;
     let mut options = Options::default();
     while text.trim_start().starts_with("--") {
         let (name, rest) = names::first(text.trim_start());
         let (value, after_value) = names::first(rest);
         text = rest;
         match (name.as_str(), value.as_str()) {
-            ("--no-formulas", _) => options.escapes_formulas = true,
+            ("--raw", _) => options.is_raw = true,
+            ("--no-formulas", _) => options.is_raw = false,
             ("--bom", _) => options.has_bom = true,
             ("--blobs", "hex" | "base64") => {
                 options.has_hex = value == "hex";
                 text = after_value;
             }
             _ => {
-                let known = "--no-formulas, --bom, --blobs hex and --blobs base64";
+                let known = "--raw, --bom, --blobs hex and --blobs base64";
                 return Err(Error::Usage(format!("unknown option {name}; there are {known}")));
             }
         }
@@ -174,8 +191,14 @@ impl Export<'_> {
         })
     }
 
-    fn csv(&mut self, columns: &Columns, settings: &Settings, out: &mut impl Write) -> Result<u64, Error> {
-        let mut quotes = Quotes::new(settings, columns.names.len(), &columns.types);
+    fn csv(
+        &mut self,
+        columns: &Columns,
+        settings: &Settings,
+        formulas: Option<&Formulas>,
+        out: &mut impl Write,
+    ) -> Result<u64, Error> {
+        let mut quotes = Quotes::new(settings, columns.names.len(), &columns.types, formulas);
         self.for_each_as_text(|row| {
             quotes.add(row);
             Ok(())
@@ -183,13 +206,17 @@ impl Export<'_> {
         if self.options.has_bom {
             out.write_all("\u{feff}".as_bytes())?;
         }
-        quotes.write_names(&self.names(&columns.names), out)?;
-        self.for_each_as_text(|row| quotes.write_row(row, out))
+        quotes.write_names(&columns.names, out)?;
+        let count = self.for_each_as_text(|row| quotes.write_row(row, out))?;
+        if quotes.has_false_escapes {
+            notice!("Warning: texts such as '=1 lose an apostrophe in an import. An export without --raw keeps it");
+        }
+        Ok(count)
     }
 
     /// Writes JSON or Markdown, as the shell shows them.
     fn rendered(&mut self, names: &[String], settings: &Settings, out: &mut dyn Write) -> Result<u64, Error> {
-        let names: Vec<Value> = self.names(names).iter().map(|name| Value::string(name)).collect();
+        let names: Vec<Value> = names.iter().map(|name| Value::string(name)).collect();
         let value = |field: &Field| match field.kind {
             Kind::Null => Value::number("NULL"),
             Kind::Number => Value::number(&field.text()),
@@ -227,11 +254,6 @@ impl Export<'_> {
         Ok(())
     }
 
-    fn names(&self, names: &[String]) -> Vec<String> {
-        let name = |name: &String| if self.options.escapes_formulas { escape::cell(name).into() } else { name.clone() };
-        names.iter().map(name).collect()
-    }
-
     /// Calls `take` with each row, after encoding its BLOBs as strings and replacing invalid UTF-8.
     fn for_each_as_text(&mut self, mut take: impl FnMut(&[Field]) -> io::Result<()>) -> Result<u64, Error> {
         self.rows.for_each(self.interrupts, |row| {
@@ -244,9 +266,6 @@ impl Export<'_> {
                 } else if !field.bytes.is_ascii() && str::from_utf8(&field.bytes).is_err() {
                     self.has_lost_bytes = true;
                     field.bytes = field.text().into_owned().into();
-                }
-                if self.options.escapes_formulas && field.kind == Kind::Text {
-                    field.bytes = escape::cell(&field.text()).into_owned().into();
                 }
             }
             take(row)
@@ -261,6 +280,13 @@ struct Columns {
     types: Vec<String>,
     /// Whether the node sends values as they are stored.
     are_stored: bool,
+}
+
+impl Columns {
+    /// Whether a name is like `id:1`, which SQLite makes of a name that a subquery has twice.
+    fn may_be_renamed(&self) -> bool {
+        self.names.iter().any(|name| name.rsplit_once(':').is_some_and(|(_, number)| number.parse::<u32>().is_ok()))
+    }
 }
 
 impl Sink for Columns {

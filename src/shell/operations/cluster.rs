@@ -6,7 +6,7 @@ use std::io::IsTerminal;
 use bytes::Bytes;
 use hyper::{Method, StatusCode};
 
-use crate::connection::client::{Request, status_line};
+use crate::connection::client::{Request, accepted, status_line};
 use crate::error::Error;
 use crate::output::tree::Tree;
 use crate::session::Session;
@@ -25,7 +25,7 @@ pub(crate) async fn nodes(session: &mut Session, argument: Option<&str>) -> Resu
     let tree = tree(session, if argument.is_some() { "nodes?nonvoters&release" } else { "nodes?release" }).await?;
     match &tree {
         Tree::Map(nodes) if std::io::stdout().is_terminal() => session.print(&table_of_nodes(nodes)),
-        _ => session.print(&tree.print(None)),
+        _ => session.print(&tree.print()),
     }
 }
 
@@ -63,7 +63,7 @@ pub(crate) async fn leader(session: &mut Session, _argument: Option<&str>) -> Re
     let leads = |node: &Tree| node.get("leader").and_then(Tree::text) == Some("true");
     let leader = nodes.iter().find(|(_, node)| leads(node));
     let (id, _) = leader.ok_or_else(|| Error::Response("no leader found".into()))?;
-    let text = tree.print(Some(id));
+    let text = tree.print_only(id).expect("the leader is one of the nodes");
     session.print(&text)
 }
 
@@ -137,7 +137,7 @@ pub(crate) async fn reap(session: &mut Session, _argument: Option<&str>) -> Resu
 pub(crate) async fn remove(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let id = argument.ok_or_else(|| Error::Usage("please specify the ID of the node to remove".into()))?;
     let request = Request::new(Method::DELETE, "remove").body(id_json(id));
-    session.client.fetch(request).await?.map(|_| ()).map_err(responded_with)
+    change_cluster(session, request).await
 }
 
 pub(crate) async fn stepdown(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
@@ -148,7 +148,15 @@ pub(crate) async fn stepdown(session: &mut Session, argument: Option<&str>) -> R
         Some(id) => Request { content_type: Some("application/json"), ..request.body(id_json(id)) },
         None => request,
     };
-    session.client.fetch(request).await?.map(|_| ()).map_err(responded)
+    change_cluster(session, request).await
+}
+
+/// Sends a request whose answer has a body only if it is refused.
+async fn change_cluster(session: &mut Session, request: Request) -> Result<(), Error> {
+    match session.client.send(request).await? {
+        response if response.status == StatusCode::UNAUTHORIZED => Err(Error::Unauthorized),
+        response => accepted(response).await.map(drop),
+    }
 }
 
 /// Returns a node's answer as a tree.
@@ -158,8 +166,10 @@ pub(crate) async fn tree(session: &mut Session, path: &str) -> Result<Tree, Erro
 }
 
 async fn print_tree(session: &mut Session, path: &str, only: Option<&str>) -> Result<(), Error> {
-    let text = tree(session, path).await?.print(only);
-    session.print(&text)
+    let tree = tree(session, path).await?;
+    let Some(key) = only.map(str::trim) else { return session.print(&tree.print()) };
+    let unknown = || Error::Usage(format!("unknown key {key}; without a key, the command shows all of them"));
+    session.print(&tree.print_only(key).ok_or_else(unknown)?)
 }
 
 fn parse(body: &Bytes) -> Result<Tree, Error> {

@@ -12,8 +12,10 @@ use unicode_width::{UnicodeWidthChar, UnicodeWidthStr};
 
 use crate::connection::results::{Sink, Value, Written};
 use crate::output::cell::{Frame, cell, frame, visible};
+use crate::output::formulas::{Formulas, has_inner_formula};
 use crate::output::measure::{Measure, Measured};
 use crate::settings::{Mode, Settings};
+use rqlite_base::column_names::distinct;
 use rqlite_base::sql::{classify, identifier, literal};
 
 /// Writes results to `out`.
@@ -32,11 +34,27 @@ pub(crate) struct Writer<'a> {
     results: usize,
     /// Whether the fields of JSON are sorted by name.
     sorts: bool,
+    /// `None`: the modes `csv` and `tabs` write texts exactly.
+    formulas: Option<&'a Formulas>,
 }
 
 struct Column {
     name: String,
+    /// Its name in a JSON object, which no other column has, and the same as a JSON string.
+    key: String,
     json: String,
+}
+
+impl Column {
+    fn all(columns: &[Value]) -> Vec<Column> {
+        let names: Vec<String> = columns.iter().map(Value::text).collect();
+        let column = |(value, key): (&Value, String)| {
+            let name = value.text();
+            let json = if key == name { value.json().to_string() } else { Value::string(&key).json().to_string() };
+            Column { name, key, json }
+        };
+        columns.iter().zip(distinct(&names)).map(column).collect()
+    }
 }
 
 impl<'a> Writer<'a> {
@@ -46,7 +64,19 @@ impl<'a> Writer<'a> {
         let widths = Some(Vec::new());
         let columns = Vec::new();
         let rows = 0;
-        Writer { out, settings, screen, measured, widths, columns, rows, statements: &[], results: 0, sorts: true }
+        Writer {
+            out,
+            settings,
+            screen,
+            measured,
+            widths,
+            columns,
+            rows,
+            statements: &[],
+            results: 0,
+            sorts: true,
+            formulas: None,
+        }
     }
 
     /// Names the statements that the results belong to.
@@ -57,6 +87,11 @@ impl<'a> Writer<'a> {
     /// Keeps the fields of JSON in the order of the columns.
     pub(crate) fn in_order(self) -> Writer<'a> {
         Writer { sorts: false, ..self }
+    }
+
+    /// Escapes the texts that a spreadsheet would run, if there are `formulas`.
+    pub(crate) fn escaping(self, formulas: Option<&'a Formulas>) -> Writer<'a> {
+        Writer { formulas, ..self }
     }
 
     /// Returns the frame of a table that fits.
@@ -88,13 +123,20 @@ impl<'a> Writer<'a> {
         writeln!(self.out, "{}", fields.collect::<Vec<_>>().join(separator))
     }
 
-    /// Quirk: fields are sorted by name, and if several columns have the same name, only the last one is printed.
+    /// Writes a line of the mode `csv` or `tabs`.
+    fn separated(&mut self, row: &[Value]) -> io::Result<()> {
+        let (settings, formulas) = (self.settings, self.formulas);
+        let separator = if settings.mode == Mode::Csv { "," } else { "\t" };
+        self.fields(separator, row.iter().map(|value| separated_field(value, settings, formulas)))
+    }
+
+    /// Quirk: fields are sorted by name.
     fn json_row(&mut self, row: &[Value]) -> io::Result<()> {
         write!(self.out, "{}", if self.rows == 0 { "[\n  {" } else { ",\n  {" })?;
         let columns = self.columns.iter().zip(row).enumerate();
         let place = |at: usize| if self.sorts { 0 } else { at };
         let fields: BTreeMap<(usize, &str), (&str, &Value)> =
-            columns.map(|(at, (column, value))| ((place(at), &*column.name), (&*column.json, value))).collect();
+            columns.map(|(at, (column, value))| ((place(at), &*column.key), (&*column.json, value))).collect();
         for (index, (name, value)) in fields.into_values().enumerate() {
             let comma = if index == 0 { "" } else { "," };
             write!(self.out, "{comma}\n    {name}: {}", indented(value))?;
@@ -137,7 +179,7 @@ impl<'a> Writer<'a> {
 impl Sink for Writer<'_> {
     fn columns(&mut self, columns: &[Value]) -> io::Result<()> {
         self.rows = 0;
-        self.columns = columns.iter().map(|name| Column { name: name.text(), json: name.json().to_string() }).collect();
+        self.columns = Column::all(columns);
         let measured = self.measured.pop_front().expect("the first pass has seen the same results");
         self.widths = measured.layout(self.settings, self.screen);
         let names: Vec<String> = columns.iter().map(|name| cell(name, self.settings)).collect();
@@ -147,9 +189,8 @@ impl Sink for Writer<'_> {
                 frame.top.map_or(Ok(()), |rule| self.rule(rule))?;
                 if headers { self.table_row(frame.side, &names) } else { Ok(()) }
             }
-            (Mode::Csv, _) if headers => self.fields(",", names.iter().map(|name| csv_field(name))),
+            (Mode::Csv | Mode::Tabs, _) if headers => self.separated(columns),
             (Mode::List, _) if headers => self.fields("|", names.into_iter()),
-            (Mode::Tabs, _) if headers => self.fields("\t", names.into_iter()),
             (Mode::Quote, _) if headers => self.fields(",", columns.iter().map(sql_literal)),
             _ => Ok(()),
         }
@@ -167,9 +208,8 @@ impl Sink for Writer<'_> {
                 let cells: Vec<String> = row.iter().map(|value| cell(value, settings)).collect();
                 self.table_row(frame.side, &cells)?;
             }
-            (Mode::Csv, _) => self.fields(",", row.iter().map(|value| csv_field(&cell(value, settings))))?,
+            (Mode::Csv | Mode::Tabs, _) => self.separated(row)?,
             (Mode::List, _) => self.fields("|", row.iter().map(|value| cell(value, settings)))?,
-            (Mode::Tabs, _) => self.fields("\t", row.iter().map(|value| cell(value, settings)))?,
             (Mode::Json, _) => self.json_row(row)?,
             (Mode::JsonLines, _) => {
                 let fields = self.columns.iter().zip(row).map(|(column, value)| [&column.json, value.json()].join(":"));
@@ -257,13 +297,30 @@ fn sql_literal(value: &Value) -> String {
     }
 }
 
-/// Returns a field of a CSV line, with quotes where Go writes them.
+/// Returns a field of the mode `csv` or `tabs`. With `formulas`, a spreadsheet takes a string for one cell of text.
+fn separated_field(value: &Value, settings: &Settings, formulas: Option<&Formulas>) -> String {
+    let text = cell(value, settings);
+    let formulas = formulas.filter(|_| value.json().starts_with('"'));
+    if let Some(escaped) = formulas.and_then(|formulas| formulas.escape(&text)) {
+        return quoted(&escaped);
+    }
+    let is_quoted = match settings.mode {
+        Mode::Csv => needs_quotes(&text) || (formulas.is_some() && has_inner_formula(&text)),
+        // Without quotes, a part of such a text would be a cell of its own, which may be a formula.
+        _ => formulas.is_some() && (text.contains(['\t', '\r', '\n']) || text.trim_start().starts_with('"')),
+    };
+    if is_quoted { quoted(&text) } else { text }
+}
+
+/// Whether Go writes a field of CSV in quotes.
 ///
 /// Source: Go `encoding/csv` `Writer.fieldNeedsQuotes`.
-fn csv_field(text: &str) -> String {
-    let is_quoted =
-        text == r"\." || text.contains([',', '"', '\r', '\n']) || text.starts_with(|first: char| first.is_whitespace());
-    if is_quoted { format!("\"{}\"", text.replace('"', "\"\"")) } else { text.to_string() }
+fn needs_quotes(text: &str) -> bool {
+    text == r"\." || text.contains([',', '"', '\r', '\n']) || text.starts_with(|first: char| first.is_whitespace())
+}
+
+fn quoted(text: &str) -> String {
+    format!("\"{}\"", text.replace('"', "\"\""))
 }
 
 /// Returns a value as JSON, indented for its place inside an array and an object. Only a BLOB as an array of bytes
@@ -286,6 +343,7 @@ mod tests {
 
     use super::{Writer, cut};
     use crate::connection::results::parse_text;
+    use crate::output::formulas::Formulas;
     use crate::output::measure::Measure;
     use crate::settings::{MODES, Mode, Settings};
 
@@ -399,6 +457,22 @@ mod tests {
         let shown = |mode| show(json, &Settings { mode, headers: false, ..Settings::default() });
         assert_eq!(shown(Mode::Csv), "2,2\n");
         assert_eq!(shown(Mode::Quote), "2.0,2\n");
+    }
+
+    #[test]
+    fn a_spreadsheet_gets_no_formulas() {
+        let json = r#"{"results":[{"columns":["@a","b"],"values":[["=1",-5],["-5",null],["a;=1","b\t=1"],["\"=1\"","a=b"]]}]}"#;
+        let shown = |mode| {
+            let (settings, formulas) = (Settings { mode, ..Settings::default() }, Formulas::default());
+            let mut measure = Measure::new(&settings);
+            parse_text(json, &mut measure).unwrap();
+            let mut out = Vec::new();
+            parse_text(json, &mut Writer::new(&mut out, None, measure).escaping(Some(&formulas))).unwrap();
+            // The expected texts are easier to read with another sign for quotes.
+            String::from_utf8(out).unwrap().replace('"', "^")
+        };
+        assert_eq!(shown(Mode::Csv), "^'@a^,b\n^'=1^,-5\n^'-5^,NULL\n^a;=1^,^b\t=1^\n^^^=1^^^,a=b\n");
+        assert_eq!(shown(Mode::Tabs), "^'@a^\tb\n^'=1^\t-5\n^'-5^\t\na;=1\t^b\t=1^\n^^^=1^^^\ta=b\n");
     }
 
     #[test]

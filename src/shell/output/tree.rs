@@ -47,15 +47,31 @@ impl Tree {
         }
     }
 
-    /// Returns the fields of a map as text, or only the field `only`. If there is no such field, the text is empty.
-    pub(crate) fn print(&self, only: Option<&str>) -> String {
+    /// Follows a path of keys with dots between them. A key may have dots itself, as an address has.
+    fn find(&self, path: &str) -> Option<&Tree> {
+        let below = |(at, _): (usize, &str)| self.get(&path[..at])?.find(&path[at + 1..]);
+        self.get(path).or_else(|| path.match_indices('.').find_map(below))
+    }
+
+    /// Returns the fields of a map as text.
+    pub(crate) fn print(&self) -> String {
         let mut text = String::new();
         if let Tree::Map(fields) = self {
-            for (key, value) in fields.iter().filter(|(key, _)| only.is_none_or(|only| only == *key)) {
+            for (key, value) in fields {
                 value.print_field(key, 0, &mut text);
             }
         }
         text
+    }
+
+    /// Returns the field at `path` as text, or `None` if there is no such field.
+    pub(crate) fn print_only(&self, path: &str) -> Option<String> {
+        let mut text = String::new();
+        match self.find(path)? {
+            Tree::Null => Tree::Scalar(Tree::Null.inline()).print_field(path, 0, &mut text),
+            field => field.print_field(path, 0, &mut text),
+        }
+        Some(text)
     }
 
     fn print_field(&self, key: &str, depth: usize, text: &mut String) {
@@ -100,7 +116,7 @@ mod tests {
     #[test]
     fn trees() {
         let tree = Tree::parse(STATUS).unwrap();
-        insta::assert_snapshot!(tree.print(None), @r"
+        insta::assert_snapshot!(tree.print(), @r"
         build:
           version: 10
         store:
@@ -111,9 +127,19 @@ mod tests {
           time: 4.5e-05
         top: x
         ");
-        assert_eq!(tree.print(Some("build")), "build:\n  version: 10\n");
-        assert_eq!(tree.print(Some("nosuch")), "");
         assert!(Tree::parse("{").is_err());
         assert!(Tree::parse("<html>").is_err());
+    }
+
+    #[test]
+    fn a_path_selects_a_field() {
+        let tree = Tree::parse(r#"{"a":{"b":{"c":1},"none":null,"10.0.0.1:2":{"ok":true}}}"#).unwrap();
+        assert_eq!(tree.print_only("a.b").unwrap(), "a.b:\n  c: 1\n");
+        assert_eq!(tree.print_only("a.b.c").unwrap(), "a.b.c: 1\n");
+        assert_eq!(tree.print_only("a.none").unwrap(), "a.none: <nil>\n");
+        assert_eq!(tree.print_only("a.10.0.0.1:2.ok").unwrap(), "a.10.0.0.1:2.ok: true\n");
+        for path in ["nosuch", "b", "a.", ".a", "a.nosuch", "a.b.c.d"] {
+            assert_eq!(tree.print_only(path), None, "{path}");
+        }
     }
 }

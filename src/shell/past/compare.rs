@@ -27,6 +27,9 @@ const UNDO: &[&str] = &["undo", "restore"];
 const RESTORE: &[&str] = &["restore"];
 const PARTIAL: &[&str] = &["partial"];
 
+/// The options that narrow a range of writes, each with the word for it in a description.
+const NARROWING: [(&str, &str); 3] = [("text", "with"), ("user", "by"), ("address", "from")];
+
 /// Maximum number of rows that are listed for a table because they can't be reverted.
 const KEPT_ROWS_MAX: usize = 20;
 
@@ -35,8 +38,6 @@ const KEPT_ROWS_MAX: usize = 20;
 struct Comparison {
     /// Estimated duration of the restore.
     seconds: Option<f64>,
-    /// Whether everything can be reverted. Older nodes don't send this field.
-    complete: Option<bool>,
     refusal: Option<String>,
     kept_schema: Option<KeptSchema>,
     #[serde(default)]
@@ -126,7 +127,7 @@ impl RestoreTarget {
     async fn parse(session: &mut Session, argument: &str) -> Result<RestoreTarget, Error> {
         let mut argument = argument.to_string();
         let mut options = Vec::new();
-        for (name, word) in [("text", "with"), ("user", "by"), ("address", "from"), ("beside", "as")] {
+        for (name, word) in NARROWING.into_iter().chain([("beside", "as")]) {
             let option = format!("--{name}");
             let (first, rest) = split_at_option(&argument, &option);
             let (value, rest) = names::option(rest, &option);
@@ -135,11 +136,13 @@ impl RestoreTarget {
         }
         let is_beside = options.iter().any(|(name, ..)| *name == "beside");
         let mut target = Self::parse_source(session, argument.trim(), is_beside).await?;
-        for (name, word, value) in options {
-            target.parameters += &format!("&{name}={}", escape(&value));
-            target.description += &format!(" {word} {value}");
-        }
+        options.into_iter().for_each(|(name, word, value)| target.add(&(name, word), &value));
         Ok(target)
+    }
+
+    fn add(&mut self, (name, word): &(&str, &str), value: &str) {
+        self.parameters += &format!("&{name}={}", escape(value));
+        self.description += &format!(" {word} {value}");
     }
 
     async fn parse_source(session: &mut Session, argument: &str, is_beside: bool) -> Result<RestoreTarget, Error> {
@@ -216,9 +219,34 @@ pub(crate) async fn compare(session: &mut Session, argument: Option<&str>) -> Re
 /// also covers changes that are made while the user reads the comparison.
 pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     session.refuse_in_transaction(".restore")?;
-    let (first, rest) = split_at_option(argument.unwrap_or_default(), "--partial");
-    let allows_part = !rest.is_empty();
-    let target = RestoreTarget::parse(session, &format!("{first} {}", rest.trim_start_matches("--partial"))).await?;
+    let (argument, allows_part) = without_partial(argument.unwrap_or_default());
+    let target = RestoreTarget::parse(session, &argument).await?;
+    restore_target(session, target, allows_part).await
+}
+
+/// Like [`restore`], for a write or a range that `filters` may narrow. `rest` has the other arguments.
+pub(super) async fn restore_writes(
+    session: &mut Session,
+    writes: &str,
+    filters: Vec<(&str, String)>,
+    rest: &str,
+) -> Result<(), Error> {
+    let (rest, allows_part) = without_partial(rest);
+    let mut target = RestoreTarget::parse(session, &format!("--write {writes} {rest}")).await?;
+    for (name, value) in filters {
+        let unfit = || Error::Usage(format!("--{name} searches for a write, so it doesn't go with the number of one"));
+        target.add(NARROWING.iter().find(|(option, _)| *option == name).ok_or_else(unfit)?, &value);
+    }
+    restore_target(session, target, allows_part).await
+}
+
+/// Removes `--partial` from an argument, and says whether it was there.
+fn without_partial(argument: &str) -> (String, bool) {
+    let (first, rest) = split_at_option(argument, "--partial");
+    (format!("{first} {}", rest.trim_start_matches("--partial")), !rest.is_empty())
+}
+
+async fn restore_target(session: &mut Session, target: RestoreTarget, allows_part: bool) -> Result<(), Error> {
     let comparison = show(session, &target).await?;
     let refuse = |why: &str| Err(Error::Request(format!("nothing was changed: {why}")));
     let staying = staying(&comparison.tables, comparison.kept_schema.is_some());
@@ -237,8 +265,8 @@ pub(crate) async fn restore(session: &mut Session, argument: Option<&str>) -> Re
         }
         (None, _) => {}
     }
-    let is_all_or_nothing = comparison.complete.is_some() && !allows_part && staying.is_none();
-    let rule = if is_all_or_nothing { "&complete" } else { "" };
+    // `complete` is the default, but not on a node of release 0.5.0.
+    let rule = if allows_part || staying.is_some() { "&partial" } else { "&complete" };
     let request = Request::post(format!("db/restore?{}{rule}", target.parameters)).without_timeout();
     let Restored { undo, kept_schema, schema, tables } = match accepted(session.client.send(request).await?).await {
         Err(Error::Request(refusal)) => {

@@ -13,10 +13,10 @@ use crate::session::Session;
 use rqlite_base::escape;
 
 /// Number of writes that are shown.
-const WRITES: usize = 20;
+pub(super) const WRITES: usize = 20;
 
 /// Options that filter writes. The node has parameters with the same names.
-const OPTIONS: [&str; 7] = ["from", "until", "table", "changed", "deleted", "user", "address"];
+pub(super) const OPTIONS: [&str; 8] = ["text", "from", "until", "table", "changed", "deleted", "user", "address"];
 
 /// Shows the latest writes that match the options and the text. The newest one comes last, right above the prompt.
 pub(crate) async fn log(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
@@ -69,20 +69,28 @@ fn parameters(mut argument: &str) -> Result<String, Error> {
             argument = rest;
             continue;
         };
-        let value = match name {
-            "from" | "until" => RecoveryPoint::parse(&value, &Local::now())?.value,
-            "changed" | "deleted" if value.parse::<u32>().is_err() => {
-                return Err(Error::Usage(format!("--{name} takes a number of rows, not {value}")));
-            }
-            _ => value,
-        };
-        parameters += &format!("&{name}={}", query_string::escape(&value));
+        match name {
+            "text" => text += &value,
+            _ => parameters += &filter(name, value)?,
+        }
         argument = rest.trim_start();
     }
     if !text.trim().is_empty() {
         parameters += &format!("&text={}", query_string::escape(text.trim()));
     }
     Ok(parameters)
+}
+
+/// Returns what one of the [`OPTIONS`] adds to the query string.
+pub(super) fn filter(name: &str, value: String) -> Result<String, Error> {
+    let value = match name {
+        "from" | "until" => RecoveryPoint::parse(&value, &Local::now())?.value,
+        "changed" | "deleted" if value.parse::<u32>().is_err() => {
+            return Err(Error::Usage(format!("--{name} takes a number of rows, not {value}")));
+        }
+        _ => value,
+    };
+    Ok(format!("&{name}={}", query_string::escape(&value)))
 }
 
 /// Converts a time to the local zone, in which `.at` also interprets times.

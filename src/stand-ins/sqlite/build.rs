@@ -44,9 +44,12 @@ fn main() {
         "schema.c",
         "series.c",
         "shadows.c",
+        "spelled.c",
         "sqlite.c",
         "statements.c",
         "switches.c",
+        "work.c",
+        "work.h",
     ];
     for file in ["build.rs", "changes.rs"].into_iter().chain(own_c) {
         println!("cargo::rerun-if-changed={file}");

@@ -1,5 +1,21 @@
 //! What this project changes in SQLite's source.
 
+/// The patch that counts each call of a variant of `jsonbPayloadSize` as a unit of work.
+macro_rules! count_calls {
+    ($name:literal) => {
+        (count_calls!($name, ""), count_calls!($name, "  work.n++;\n"))
+    };
+    ($name:literal, $first_statement:literal) => {
+        concat!(
+            $name,
+            "(\n  const JsonParse *pParse,   /* JSON parsing context */\n",
+            "  u32 i,                     /* Index of the node type-code */\n",
+            "  u32 *pSz                   /* Write payload size here */\n){\n",
+            $first_statement,
+        )
+    };
+}
+
 /// The patches. Each string on the left must occur exactly once in SQLite's source, and is replaced by the string on
 /// the right.
 const CHANGES: &[(&str, &str)] = &[
@@ -179,6 +195,80 @@ const CHANGES: &[(&str, &str)] = &[
         "      if( rc!=SQLITE_OK ) return;",
         "      if( rc!=SQLITE_OK ){\n        sqlite3ErrorMsg(pParse, \"%s\", sqlite3ErrStr(rc));\n        \
          pParse->rc = rc;\n        return;\n      }",
+    ),
+    // A page that has held a part of the freelist is cleared too when it is reused, and a client's `secure_delete` has a
+    // switch of its own: see `src/stand-ins/sqlite/switches.c`.
+    (
+        "end_allocate_page:\n",
+        "end_allocate_page:\n  if( rc==SQLITE_OK && pTrunkTaken ) clearReusedTrunk(pBt, pTrunkTaken);\n",
+    ),
+    ("  MemPage *pPrevTrunk = 0;\n", "  MemPage *pPrevTrunk = 0;\n  MemPage *pTrunkTaken = 0;\n"),
+    (
+        "        *ppPage = pTrunk;\n        pTrunk = 0;\n",
+        "        *ppPage = pTrunkTaken = pTrunk;\n        pTrunk = 0;\n",
+    ),
+    (
+        "        *ppPage = pTrunk;\n        searchList = 0;\n",
+        "        *ppPage = pTrunkTaken = pTrunk;\n        searchList = 0;\n",
+    ),
+    (
+        "    if( pId2->n==0 && b>=0 ){\n      int ii;\n",
+        "    if( runErasurePragma(db, &b) ){\n      returnSingleInt(v, b);\n      break;\n    }\n    \
+         if( pId2->n==0 && b>=0 ){\n      int ii;\n",
+    ),
+    // The work that a function does within one step is charged like steps: see `src/stand-ins/sqlite/work.c`.
+    (
+        "  (*pCtx->pFunc->xSFunc)(pCtx, pCtx->argc, pCtx->argv);/* IMP: R-24505-23230 */",
+        "  if( callCharged(p, pCtx) ){\n    rc = SQLITE_INTERRUPT;\n    goto abort_due_to_error;\n  }",
+    ),
+    ("  u32 aCounter[9];        /*", "  u32 nWork;\n  u32 aCounter[9];        /*"),
+    ("  p->nChange = 0;\n  p->cacheCtr = 1;\n", "  p->nChange = 0;\n  p->cacheCtr = 1;\n  p->nWork = 0;\n"),
+    // A function reads the size of each element that it passes, with one of these three.
+    count_calls!("jsonbPayloadSize"),
+    count_calls!("jsonbPayloadSizeInline"),
+    count_calls!("jsonbPayloadSizeSemiInline"),
+    (
+        "    memmove(&pParse->aBlob[iDel+nIns],\n",
+        "    work.n += (pParse->nBlob - (iDel+nDel))/64;\n    memmove(&pParse->aBlob[iDel+nIns],\n",
+    ),
+    (
+        "  while( iPCursor<iPEnd ){  /* Algorithm line 07 */\n",
+        "  while( iPCursor<iPEnd ){\n    if( spendWork(1) ) return JSON_MERGE_BADPATCH;\n",
+    ),
+    (
+        "  if( zPath[0]==0 ){\n    if( pParse->eEdit && ",
+        "  if( spendWork(1) ) return JSON_LOOKUP_ERROR;\n  if( zPath[0]==0 ){\n    if( pParse->eEdit && ",
+    ),
+    (
+        "  while( (c = Utf8Read(zPattern))!=0 ){\n",
+        "  while( (c = Utf8Read(zPattern))!=0 ){\n    if( spendWork(1) ) return SQLITE_NOWILDCARDMATCH;\n",
+    ),
+    (
+        "        if( !strContainsChar(zPass, nPass, ch) ) goto",
+        "        if( spendWork(nPass/4) || !strContainsChar(zPass, nPass, ch) ) goto",
+    ),
+    (
+        "      for(pSeg=pActive; pSeg; pSeg=pSeg->pNext){\n        if( pPrev ){\n",
+        "      for(pSeg=pActive; pSeg; pSeg=pSeg->pNext){\n        if( spendWork(2) ) goto geopolyOverlapDone;\n        \
+         if( pPrev ){\n",
+    ),
+    // A column of text refuses a BLOB that a client has spelled as a text: see `src/stand-ins/sqlite/spelled.c`.
+    (
+        "    applyAffinity(pIn1, zAffinity[0], encoding);\n",
+        "    if( zAffinity[0]==SQLITE_AFF_TEXT && (pIn1->flags & MEM_Blob) && (rc = checkBlob(p, pOp, pIn1))!=0 ){\n      \
+         goto abort_due_to_error;\n    }\n    applyAffinity(pIn1, zAffinity[0], encoding);\n",
+    ),
+    (
+        "      applyAffinity(pRec, zAffinity[0], encoding);\n",
+        "      if( zAffinity[0]==SQLITE_AFF_TEXT && (pRec->flags & MEM_Blob) && (rc = checkBlob(p, pOp, pRec))!=0 ){\n        \
+         goto abort_due_to_error;\n      }\n      applyAffinity(pRec, zAffinity[0], encoding);\n",
+    ),
+    ("    if( p->usesStmtJournal\n", "    if( (p->usesStmtJournal || hasSpelledBlob(p))\n"),
+    // The server's hook for the local time fails only for this reason.
+    (
+        "\"local time unavailable\"",
+        "\"local time unavailable: a write knows it only for the months since the last change of the clocks, \" \
+         \"and until the next; use an offset such as '+01:00'\"",
     ),
 ];
 

@@ -116,6 +116,7 @@ void rqlite_sort(double*, unsigned int);
 struct BtShared;
 struct FuncDef;
 struct MemPage;
+struct sqlite3_value;
 struct Module;
 struct Pager;
 struct Parse;
@@ -130,6 +131,10 @@ static int journalMemory(struct Pager*);
 static int restoresFreePages(struct BtShared*);
 static int clearsFreedPages(struct BtShared*);
 static int reuseFreePage(struct BtShared*, struct MemPage*);
+static void clearReusedTrunk(struct BtShared*, struct MemPage*);
+static int runErasurePragma(struct sqlite3*, int*);
+static int hasSpelledBlob(const struct Vdbe*);
+static int checkBlob(struct Vdbe*, const struct VdbeOp*, const struct sqlite3_value*);
 static int samplesParameters(struct sqlite3*);
 static int chooseRowid(struct Vdbe*, const struct VdbeOp*, struct VdbeCursor*, long long*);
 static int sparesChildren(struct sqlite3*);
@@ -142,6 +147,7 @@ static int isShadow(struct sqlite3*, struct Table*);
 
 /* sqlite3.c is SQLite's source with the patches of `src/stand-ins/sqlite/changes.rs`. */
 #include "depth.h"
+#include "work.h"
 #include "sqlite3.c"
 #include "depth.c"
 #include "schema.c"
@@ -150,6 +156,8 @@ static int isShadow(struct sqlite3*, struct Table*);
 #include "rowids.c"
 #include "statements.c"
 #include "switches.c"
+#include "work.c"
+#include "spelled.c"
 #include "series.c"
 #include "added.c"
 #include "shadows.c"

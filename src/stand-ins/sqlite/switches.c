@@ -10,6 +10,11 @@
 #define RQLITE_SAMPLES_PARAMETERS   8
 #define RQLITE_LACKS_ADDED_FUNCTIONS 16
 #define RQLITE_ONLY_DECLARED_SHADOWS 32
+#define RQLITE_WORKS_FOR_FREE       64
+#define RQLITE_KEEPS_REUSED_TRUNKS  128
+#define RQLITE_PRAGMA_SETS_ERASURE  256
+#define RQLITE_ERASES               512
+#define RQLITE_ERASES_FOR_CLUSTER   1024
 
 /* The name of the connection's client data whose value is the set of switches that are on. */
 #define RQLITE_SWITCHES "rqlite: switches"
@@ -21,6 +26,10 @@ static int switchesOf(sqlite3 *db){
 int rqlite_set_switch(sqlite3 *db, int bit, int isOn){
   int switches = isOn ? switchesOf(db) | bit : switchesOf(db) & ~bit;
   return sqlite3_set_clientdata(db, RQLITE_SWITCHES, SQLITE_INT_TO_PTR(switches), 0);
+}
+
+int rqlite_has_switch(sqlite3 *db, int bit){
+  return (switchesOf(db) & bit)!=0;
 }
 
 static int sparesChildren(sqlite3 *db){
@@ -62,11 +71,23 @@ static int restoresFreePages(BtShared *pBt){
 ** SQLite writes every changed page, even if the page has been freed since the change.
 */
 static int clearsFreedPages(BtShared *pBt){
-  return (pBt->btsFlags & BTS_SECURE_DELETE) && (switchesOf(pBt->db) & RQLITE_CLEARS_FREED_PAGES);
+  const int reasons = RQLITE_CLEARS_FREED_PAGES | RQLITE_ERASES | RQLITE_ERASES_FOR_CLUSTER;
+  return (pBt->btsFlags & BTS_SECURE_DELETE) && (switchesOf(pBt->db) & reasons);
 }
 
 /*
-** Makes a page from the freelist writable, and fills it with zeros if that wasn't done when it was freed.
+** Runs a client's PRAGMA secure_delete, whose value is *pValue, or -1 if it only asks. SQLite's own flag is always on in a
+** writer, so the pragma sets and returns a switch instead. Returns false on the server's own connections.
+*/
+static int runErasurePragma(sqlite3 *db, int *pValue){
+  if( !(switchesOf(db) & RQLITE_PRAGMA_SETS_ERASURE) ) return 0;
+  if( *pValue>=0 ) rqlite_set_switch(db, RQLITE_ERASES, *pValue);
+  *pValue = rqlite_has_switch(db, RQLITE_ERASES);
+  return 1;
+}
+
+/*
+** Makes a page from the freelist writable, and fills it with zeros unless all pages get them when they are freed.
 **
 ** When SQLite reuses a free page, it reads the old content only if the same transaction has freed the page. It also
 ** doesn't always overwrite the whole page: the unused end of the last overflow page of a long value keeps its bytes.
@@ -74,8 +95,20 @@ static int clearsFreedPages(BtShared *pBt){
 */
 static int reuseFreePage(BtShared *pBt, MemPage *pPage){
   int rc = sqlite3PagerWrite(pPage->pDbPage);
-  if( rc==SQLITE_OK && (pBt->btsFlags & BTS_SECURE_DELETE) && !clearsFreedPages(pBt) ) memset(pPage->aData, 0, pBt->pageSize);
+  if( rc==SQLITE_OK && (pBt->btsFlags & BTS_SECURE_DELETE) && !(switchesOf(pBt->db) & RQLITE_CLEARS_FREED_PAGES) ){
+    memset(pPage->aData, 0, pBt->pageSize);
+  }
   return rc;
+}
+
+/*
+** Fills a page with zeros that has listed other free pages, and is now reused itself. It still has deleted rows behind that
+** list, which would otherwise stay in the unused end of an overflow page, and so get into backups.
+*/
+static void clearReusedTrunk(BtShared *pBt, MemPage *pPage){
+  if( (pBt->btsFlags & BTS_SECURE_DELETE) && !(switchesOf(pBt->db) & RQLITE_KEEPS_REUSED_TRUNKS) ){
+    memset(pPage->aData, 0, pBt->pageSize);
+  }
 }
 
 /*

@@ -144,7 +144,8 @@ impl Parts {
             world, options, metrics, raft, observed, free_space, leadership, members;
             write_lock: WriteLock::new(world, options.write_lock),
             backlog: Default::default(),
-            is_sealed: Default::default()
+            is_sealed: Default::default(),
+            period: Default::default()
         });
         let consistency = part!(Consistency {
             world, metrics, raft, observed, free_space, leadership, proposer;

@@ -30,10 +30,10 @@ use crate::statements::consistency::Consistency;
 use crate::statements::proposer::Proposer;
 use crate::transfers::backup::{self, Backup, Backups, DatabaseState, Options};
 use rqlite_base::version;
-use rqlite_base::world::UnixTime;
+use rqlite_base::world::{Lane, UnixTime};
 use rqlite_db::backup::Format;
 use rqlite_db::command::{Kind, Saved, Settings, for_archive};
-
+use rqlite_db::free_pages::FreePages;
 use rqlite_db::past::{Changes, RecentPast};
 use rqlite_db::pin::RunningBackup;
 use rqlite_raft::Raft;
@@ -528,12 +528,20 @@ impl Archive {
             self.unless_alone(self.consistency.read_index(timeout)).await?;
             let past = self.backups.past.clone();
             let with = move |machine: &Machine| (machine.applied().clone(), past.take_changes());
-            let (Pinned { pin, .. }, (applied, changes), running) = self.backups.pin_with(deadline, with).await?;
+            let (Pinned { pin, .. }, (applied, mut changes), running) = self.backups.pin_with(deadline, with).await?;
 
             let page_size = pin.page_size as u32;
             let page_count = (pin.size / u64::from(page_size)) as u32;
-            let read_page: ReadPage =
-                Box::new(move |number, page| pin.read_at(page, u64::from(number) * u64::from(page_size)));
+            let listed = pin.clone();
+            let listing = Lane::background(&*self.backups.world.lanes, "backup", ());
+            let free =
+                listing.call(move |()| FreePages::of(&listed)).await.map_err(Error::io("reading the freelist"))?;
+            // A page becomes free without being written.
+            changes.pages.iter_mut().for_each(|pages| pages.extend(free.all.iter()));
+            let read_page: ReadPage = Box::new(move |number, page| {
+                let offset = u64::from(number) * u64::from(page_size);
+                pin.read_at(page, offset).map(|()| free.erase(page, offset))
+            });
             (
                 BaseContent::Pages(BasePages { page_size, page_count, read_page, logged: None, changes, running }),
                 applied,

@@ -6,11 +6,13 @@
 
 use crate::{Error, Store};
 use rqlite_base::sql::flag::switched_to;
-use rqlite_base::sql::{Class, TemporaryObjects, classify, statements};
+use rqlite_base::sql::{Class, Pragma, TemporaryObjects, classify, statements};
 use rqlite_db::SqlError;
 use rqlite_db::command::Statements;
+use rqlite_db::pragmas::ends_with_request;
 
-const PRAGMA: &str = "foreign_keys";
+/// The pragmas that are checked here, each split at its first underscore.
+const PRAGMAS: [[&str; 2]; 3] = [["foreign", "_keys"], ["legacy", "_alter_table"], ["recursive", "_triggers"]];
 
 const PRAGMA_IS_LOST: &str = "PRAGMA foreign_keys=OFF would end with this transaction, and a later DROP TABLE would delete rows of \
                               other tables. Nothing was run. Send it in one request with the statements that need it, or by itself";
@@ -36,9 +38,12 @@ impl Store {
         if enclosure != Enclosure::Own {
             check_temporary_objects(statements)?;
         }
-        // Fast path: few requests mention the pragma.
+        // Fast path: few requests mention one of the pragmas.
         if !statements.texts().any(names_pragma) {
             return Ok(());
+        }
+        if let Some(name) = unused_setting(statements.texts()) {
+            return Err(Error::Refused(SqlError::lost_pragma(&name).message));
         }
         let are_enforced = self.parts.observed.lock().foreign_keys;
         match (is_lost(statements.texts(), enclosure, are_enforced), enclosure) {
@@ -62,13 +67,33 @@ fn check_temporary_objects(request: &Statements) -> Result<(), Error> {
 
 fn names_pragma(sql: &str) -> bool {
     let sql = sql.as_bytes();
+    let has_at = |start: usize, part: &str| {
+        sql.get(start..start + part.len()).is_some_and(|found| found.eq_ignore_ascii_case(part.as_bytes()))
+    };
     let is_there = |at: usize| {
-        let start = at.checked_sub("foreign".len());
-        start
-            .and_then(|start| sql.get(start..start + PRAGMA.len()))
-            .is_some_and(|name| name.eq_ignore_ascii_case(PRAGMA.as_bytes()))
+        PRAGMAS
+            .iter()
+            .any(|[head, tail]| has_at(at, tail) && at.checked_sub(head.len()).is_some_and(|at| has_at(at, head)))
     };
     memchr::memchr_iter(b'_', sql).any(is_there)
+}
+
+/// Returns a pragma that ends with the request, and that only other pragmas follow.
+fn unused_setting<'a>(texts: impl Iterator<Item = &'a str>) -> Option<String> {
+    let mut unused = Vec::new();
+    for statement in texts.flat_map(statements) {
+        match classify(statement) {
+            Class::Pragma(Pragma { name, value }) => {
+                unused.retain(|other| *other != name);
+                if value.is_some_and(|value| ends_with_request(&name, &value)) {
+                    unused.push(name);
+                }
+            }
+            Class::Empty => {}
+            _ => unused.clear(),
+        }
+    }
+    unused.pop()
 }
 
 /// Whether a transaction switches off foreign keys, and ends before any write has run with that setting. The client
@@ -116,7 +141,10 @@ mod tests {
             assert_eq!(is_lost(texts.iter().copied(), enclosure, true), want, "{texts:?}");
             // If foreign keys are off already, nothing is lost.
             assert!(!is_lost(texts.iter().copied(), enclosure, false), "{texts:?}");
-            assert_eq!(texts.iter().any(|text| names_pragma(text)), texts.concat().to_lowercase().contains(PRAGMA));
+            assert_eq!(
+                texts.iter().any(|text| names_pragma(text)),
+                texts.concat().to_lowercase().contains("foreign_keys")
+            );
         }
     }
 }

@@ -49,6 +49,7 @@ pub(crate) struct Proposer {
     pub(crate) backlog: Backlog,
     /// Set when this node stops, and must acknowledge no further write.
     pub(crate) is_sealed: AtomicBool,
+    pub(crate) period: super::local_time::Period,
 }
 
 /// Who has sent a write.
@@ -240,15 +241,23 @@ impl Proposer {
         if size > LARGE_REQUEST_BYTES {
             self.free_space.ensure_free(size as u64).map_err(|_| Error::DiskLow)?;
         }
-        let statement_steps = STATEMENT_STEPS;
-        let statement_bytes = self.statement_bytes();
-        Ok(Limits { request_steps, statement_steps, max_bytes, growth_bytes, statement_bytes, rows_bytes: 0 })
+        Ok(Limits { request_steps, max_bytes, growth_bytes, ..self.statement_limits() })
+    }
+
+    /// Returns the limits that don't depend on a request, or on the disk.
+    pub(crate) fn statement_limits(&self) -> Limits {
+        Limits {
+            statement_steps: STATEMENT_STEPS,
+            statement_bytes: self.statement_bytes(),
+            local_time: self.period.present(&*self.world.clock),
+            ..Limits::default()
+        }
     }
 
     /// Returns the limits of a load, which has no time limit.
     pub(crate) fn load_limits(&self) -> Limits {
         let Allowance { max_bytes, growth_bytes } = self.allowance().unwrap_or_default();
-        Limits { max_bytes, growth_bytes, statement_bytes: self.statement_bytes(), ..Limits::default() }
+        Limits { max_bytes, growth_bytes, statement_steps: 0, ..self.statement_limits() }
     }
 
     /// Returns how much disk space an entry may take.

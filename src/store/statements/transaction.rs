@@ -20,9 +20,8 @@ use crate::upkeep::damage::Damage;
 use crate::upkeep::free_space::FreeSpace;
 use rqlite_base::world::World;
 use rqlite_db::SqlError;
-use rqlite_db::budget::STATEMENT_STEPS;
 use rqlite_db::command::writes::Write;
-use rqlite_db::command::{self, Author, Kind, Limits, RowCounts, Step, StreamState};
+use rqlite_db::command::{self, Author, Kind, RowCounts, Step, StreamState};
 use rqlite_db::execute::Executed;
 use rqlite_db::outcome::UNORDERED;
 use rqlite_db::read_memory::Share;
@@ -166,11 +165,7 @@ impl Transactions {
         let term = self.leadership.term();
         let mut seed = [0; 16];
         self.world.entropy.fill(&mut seed);
-        let limits = Limits {
-            statement_steps: STATEMENT_STEPS,
-            statement_bytes: self.proposer.statement_bytes(),
-            ..Limits::default()
-        };
+        let limits = self.proposer.statement_limits();
         let foreign_keys = stream.map_or_else(|| self.observed.lock().foreign_keys, |stream| stream.foreign_keys);
         let start = Start { foreign_keys, stream };
         let reserves_rowids =

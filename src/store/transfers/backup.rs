@@ -286,7 +286,10 @@ impl Backups {
         let copy = self.temporaries.path("backup");
         let opener = Lane::background(&*world.lanes, "backup", ());
         let started = opener.call_cancellable(move |_| Producer::start(pin, &format, &disk, copy)).await;
-        started.map_err(Error::io("backup"))
+        started.map_err(|error| match error.kind() {
+            io::ErrorKind::InvalidInput => Error::NoSuchTable(error),
+            _ => Error::io("backup")(error),
+        })
     }
 
     /// Pins the main file, and returns the pin with the replicated state that the file holds.

@@ -99,7 +99,7 @@ fn is_undone_exactly(node: &Node, seed: u64, accident: &str) -> bool {
             writes
         });
         written.iter().take(earlier).count();
-        let answer = node.post(&format!("/db/restore?write={index}"), "");
+        let answer = node.post(&format!("/db/restore?write={index}&partial"), "");
         is_over.store(true, Ordering::Relaxed);
         (customers.join().unwrap(), answer)
     });

@@ -19,8 +19,7 @@ pub(crate) fn select(connection: &Connection, objects: Vec<Object>, named: &[Str
     for name in named {
         let key = key(name.as_bytes());
         match tables.get(&key).map(|object| object.kind) {
-            // Quirk: as in rqlite, the dump succeeds. Scripts may name a table that was dropped.
-            None => tracing::warn!("a dump was asked for table {name:?}, which doesn't exist; it is left out"),
+            None => return Err(SqlError::new(rusqlite::ffi::SQLITE_NOTFOUND, format!("no such table: {name}"))),
             Some(Kind::Virtual) => needed.push(key),
             Some(_) => drop(selected.insert(key)),
         }

@@ -3,6 +3,7 @@
 use super::*;
 
 const PARTLY: &str = "some of its values were changed since; only the others go back";
+const RETURNED: &str = "it was changed since, back to its old values, which may be by chance";
 
 #[test]
 fn values_go_back_whatever_has_happened_to_the_others() {
@@ -20,7 +21,13 @@ fn values_go_back_whatever_has_happened_to_the_others() {
             ),
             &[
                 [free, sold, "t 0 0 2 0;", rows, "1 a 10 4, 2 b 20 5"],
-                [free, "UPDATE t SET price=10, stock=4 WHERE id=1", "t 0 0 1 0;", rows, "1 a 10 4, 2 b 20 5"],
+                [
+                    free,
+                    "UPDATE t SET price=10, stock=4 WHERE id=1",
+                    &format!("t 0 0 1 1, {RETURNED};"),
+                    rows,
+                    "1 a 10 4, 2 b 20 5",
+                ],
                 [
                     free,
                     "UPDATE t SET price=0.0 WHERE id=1",

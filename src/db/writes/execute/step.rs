@@ -40,6 +40,7 @@ pub(crate) fn run(
     limits: &Limits,
 ) -> Result<Option<StepResult>, Fault> {
     entry::begin_statement(number as u64);
+    entry::set_local_time(limits.local_time);
     if step.time_ms > 0 {
         entry::set_now_ms(step.time_ms);
     }

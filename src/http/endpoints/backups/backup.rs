@@ -136,6 +136,9 @@ async fn send(call: &Call, fmt: Fmt, mut backup: Backup, transfer: OwnedSemaphor
 fn format(wanted: &Wanted) -> Result<Format, Failure> {
     let tables = wanted.tables.iter().flat_map(|tables| tables.split(',')).map(str::trim);
     match wanted.fmt {
+        Fmt::Binary | Fmt::Delete if tables.clone().any(|table| !table.is_empty()) => {
+            Err(Failure::invalid("tables needs fmt=sql, because a database file always has all tables"))
+        }
         Fmt::Binary if wanted.vacuum => Ok(Format::Vacuumed),
         _ if wanted.vacuum => Err(Failure::InvalidBackupFormat),
         Fmt::Binary => Ok(Format::Binary),

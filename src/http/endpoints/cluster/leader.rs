@@ -77,9 +77,13 @@ async fn step_down(call: &Call, params: Leader, body: Body) -> Result<Response, 
     if !members.iter().any(|member| member.is_leader) {
         return Err(Failure::LeaderNotFound);
     }
+    if let Some(response) = proxy::forward(call, params.forwarding, bytes).await? {
+        return Ok(response);
+    }
     let timeout = params.forwarding.timeout.or_default();
     if !params.wait {
-        // Quirk: as in rqlite, the client doesn't learn the result, and a node that doesn't lead does nothing.
+        store.members().check_step_down(id.as_deref()).map_err(|error| Failure::Stepdown(cause(error)))?;
+        // As in rqlite, the client doesn't wait for the election.
         let store = store.clone();
         spawn(async move {
             if let Err(error) = store.members().step_down(id.as_deref(), timeout).await
@@ -89,9 +93,6 @@ async fn step_down(call: &Call, params: Leader, body: Body) -> Result<Response, 
             }
         });
         return Ok(response::empty(StatusCode::OK));
-    }
-    if let Some(response) = proxy::forward(call, params.forwarding, bytes).await? {
-        return Ok(response);
     }
     store.members().step_down(id.as_deref(), timeout).await.map_err(|error| Failure::Stepdown(cause(error)))?;
     Ok(response::empty(StatusCode::OK))

@@ -28,10 +28,16 @@ pub(crate) async fn handle(
     if let Some(response) = proxy::forward(&call, forwarding, bytes).await? {
         return Ok(response);
     }
-    call.store()?.members().remove(&id, forwarding.timeout.or_default()).await.map_err(|error| match error {
+    let members = call.store()?.members();
+    let was_member = members.list().iter().any(|member| member.id == id);
+    members.remove(&id, forwarding.timeout.or_default()).await.map_err(|error| match error {
         members::Error::NotLeader => Failure::LeaderNotFound,
         error => Failure::Internal(cause(error)),
     })?;
+    // Only now is it certain that this node leads, and so that its list was the current one.
+    if !was_member {
+        return Err(Failure::NoSuchNode(id));
+    }
     let mut response = response::empty(StatusCode::OK);
     served_by(&call, &mut response);
     Ok(response)

@@ -45,6 +45,9 @@ fn operation(route: &Route, method: &Method, about: &About) -> Value {
     if let Some(content) = content(about.response).filter(|_| has_body) {
         responses["200"]["content"] = content;
     }
+    if route.endpoint == Endpoint::Remove {
+        responses["404"] = json!({"description": "There is no such node"});
+    }
     let failures: &[(&str, &str)] = match route.endpoint {
         Endpoint::Status => &[("404", "There is no such node"), ("500", "Another node failed to answer")],
         _ => &[

@@ -151,9 +151,16 @@ struct FoundWrites {
 /// bounds of a range, or if the other parameters leave no doubt (`may_be_all`).
 async fn find_writes(call: &Call, text: &str, may_be_all: bool) -> Result<FoundWrites, Failure> {
     let refuse = |why: &str| Err(Failure::invalid(why));
+    // The recovery point that `/db/log` shows beside a write has the index of the entry before it.
+    if text.contains('/') {
+        return refuse(&format!(
+            "write: {text} is a recovery point, not the number of a write. Use the number that the log shows first, such as 57, or \
+             TIMELINE:57 for an earlier timeline"
+        ));
+    }
     // `/db/log` names both ends of an older range with their timeline.
-    let text = &text.split_once('/').map_or(text.into(), |(timeline, _)| text.replace(&format!("..{timeline}/"), ".."));
-    if text.split_once("..").is_some_and(|(_, last)| last.contains('/')) {
+    let text = &text.split_once(':').map_or(text.into(), |(timeline, _)| text.replace(&format!("..{timeline}:"), ".."));
+    if text.split_once("..").is_some_and(|(_, last)| last.contains(':')) {
         return refuse("write: a range lies within one timeline; undo its part in each, the newest first");
     }
     let Some(mut writes) = Writes::parse(text) else {

@@ -43,6 +43,8 @@ const COMMAND_BYTES_MAX: usize = 64 << 10;
 parameters! {
     pub(crate) struct Log {
         filter: page::Wanted,
+        /// Only writes that were sent with the same number in the header `X-Rqlite-Client` as this request.
+        own: bool,
         layout: Layout,
         /// Waits until this node has everything that the leader has committed.
         sync: bool,
@@ -58,7 +60,9 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Log>) -> Result<Re
     if params.sync && !catch_up(&call, params.node.timeout.or_default()).await? {
         return Err(Failure::RetryLater(cause("this node hasn't caught up with a leader")));
     }
-    let filter = Filter::parse(&params.filter, call.api.world.clock.now())?;
+    let mut filter = Filter::parse(&params.filter, call.api.world.clock.now())?;
+    let no_number = || Failure::invalid("own needs a number in the header X-Rqlite-Client");
+    filter.client = params.own.then(|| call.client_number().ok_or_else(no_number)).transpose()?;
     let _held = call.api.memory.reserve(MEMORY_BYTES)?;
     // The values in old statements need the permission `history`, because they may have been deleted from the database
     // since. The authors of the writes are just as private.

@@ -25,8 +25,9 @@ const MEMORY_FACTOR: usize = 3;
 parameters! {
     pub(crate) struct Restore {
         target: UndoParams,
-        /// All or nothing: refuses the undo or the rollback if anything would stay as it is. Without it, what has
-        /// changed since stays, and the rest goes back.
+        /// Lets what has changed since stay as it is, and takes back the rest.
+        partial: bool,
+        /// Refuses the undo or the rollback if anything would stay as it is. That is the default.
         complete: bool,
         /// Refuses the undo or the rollback if other rows would stay than in the comparison that had this value as
         /// `conflicts`.
@@ -35,7 +36,13 @@ parameters! {
 }
 
 pub(crate) async fn handle(call: Call, Params(params): Params<Restore>, body: Body) -> Result<Response, Failure> {
-    let Restore { target, complete, accept } = params;
+    let Restore { target, partial, complete, accept } = params;
+    let rule = match (partial, complete, accept) {
+        (false, _, None) => Rule::AllOrNothing,
+        (true, false, None) => Rule::LeaveConflicts,
+        (_, false, Some(conflicts)) => Rule::Only(conflicts),
+        (_, true, _) => return Err(Failure::invalid("complete contradicts partial and accept; give only one of them")),
+    };
     receive::nothing(&call, body, NO_BODY).await?;
     if let Some(response) = proxy::forward_patiently(&call, target.forwarding, Bytes::new()).await? {
         return Ok(response);
@@ -59,11 +66,13 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Restore>, body: Bo
         (Some(index), report, format!("at={timeline}/{}", index - 1))
     } else {
         let held = call.api.memory.reserve(MEMORY_FACTOR * ENTRY_BYTES_MAX as usize)?;
-        let rule = if complete { Rule::AllOrNothing } else { accept.map_or(Rule::LeaveConflicts, Rule::Only) };
         let UndoResult { index, report } = store.undo().apply(&step, &rule, (permit, held)).await??;
         if let Some(why) = report.refusal.clone().or_else(|| (!rule.accepts(&report)).then(|| kept_rows(&report))) {
-            let why =
-                if complete || report.refusal.is_some() { why } else { format!("the conflicts are others now: {why}") };
+            let why = match rule {
+                _ if report.refusal.is_some() => why,
+                Rule::Only(_) => format!("the conflicts are others now: {why}"),
+                Rule::AllOrNothing | Rule::LeaveConflicts => format!("{why}. With partial, the rest goes back"),
+            };
             return Err(undo::Error::Refused(explain(&why)).into());
         }
         (index, report, format!("write={}", index.unwrap_or_default()))

@@ -4,7 +4,7 @@
 use strsim::normalized_damerau_levenshtein as similarity;
 
 use super::{Description, Kind, QueryString};
-use rqlite_base::go;
+use rqlite_base::{go, spelling};
 
 /// rqlite's parameters. As in rqlite, an endpoint ignores those that don't apply to it.
 const RQLITE: &str = "associative blob_array compress db_timeout fmt freshness freshness_strict key level \
@@ -15,27 +15,50 @@ const RQLITE: &str = "associative blob_array compress db_timeout fmt freshness f
 /// so common that existing clients may use them to label their requests.
 const COMMON_WORDS: [&str; 5] = ["name", "user", "address", "force", "size"];
 
+/// rqlite's flags that give up a guarantee, so that `=false` mustn't turn them on.
+const WEAKENING: [&str; 2] = ["queue", "noleader"];
+
+/// Values with which a client wants to turn a flag off.
+const NEGATIONS: [&str; 4] = ["false", "0", "no", "off"];
+
 /// How similar a name must be to be suggested, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.5;
 
-/// Refuses a parameter that isn't `known` to this endpoint, if another endpoint takes it (`is_taken`) and rqlite
-/// doesn't have it. All other unknown parameters are ignored, as in rqlite. The error message lists the parameters that
-/// `offered` returns.
+/// Refuses what a client has evidently meant differently:
+/// - a value that a `known` parameter doesn't have;
+/// - a name that is one slip away from one that this endpoint has `offered`;
+/// - a parameter that another endpoint takes (`is_taken`) and rqlite doesn't have.
+///
+/// All other unknown parameters are ignored, as in rqlite.
 pub(crate) fn check_honoured(
     query: &QueryString,
     known: &[Description],
     offered: impl Fn() -> Vec<Description>,
     is_taken: impl Fn(&str) -> bool,
 ) -> Result<(), String> {
-    let is_ours = |name| {
-        !RQLITE.split_whitespace().any(|theirs| theirs == name) && !COMMON_WORDS.contains(&name) && is_taken(name)
-    };
-    match query.pairs().find(|(name, _)| find(known, name).is_none() && is_ours(*name)) {
-        Some((name, _)) => {
-            Err(format!("parameter {} doesn't apply here; {}", go::quote(name), advice(name, known, &offered())))
+    for (name, value) in query.pairs() {
+        let kind = find(known, name).map(|known| &known.kind);
+        if name.contains('?') || kind == Some(&Kind::Flag) && value.contains('?') {
+            return Err("the query string has a second ?; separate parameters with &".into());
         }
-        None => Ok(()),
+        if let Some(kind) = kind {
+            if !value.is_empty() && (*kind != Kind::Flag || WEAKENING.contains(&name)) {
+                check_value(name, *kind, value)?;
+            }
+            continue;
+        }
+        if RQLITE.split_whitespace().any(|theirs| theirs == name) || COMMON_WORDS.contains(&name) {
+            continue;
+        }
+        let offered = offered();
+        if is_taken(name) {
+            return Err(format!("parameter {} doesn't apply here; {}", go::quote(name), advice(name, known, &offered)));
+        }
+        if offered.iter().any(|parameter| spelling::is_slip(name, parameter.name)) {
+            return Err(format!("unknown parameter {}; {}", go::quote(name), advice(name, &offered, &offered)));
+        }
     }
+    Ok(())
 }
 
 /// Refuses every parameter that isn't `known`, is empty, has an unknown value, or is given twice.
@@ -47,16 +70,21 @@ pub(crate) fn check_strictly(query: &QueryString, known: &[Description]) -> Resu
         if value.is_empty() && !matches!(kind, Kind::Flag | Kind::Words) {
             return Err(format!("{name} is empty; give it a value, or leave it out"));
         }
-        if let Kind::OneOf(values) = kind
-            && !values.iter().any(|known| known.eq_ignore_ascii_case(value))
-        {
-            return Err(format!("{name} must be one of {}", values.join(", ")));
-        }
+        check_value(name, *kind, value)?;
         if *kind != Kind::Texts && query.pairs().take(at).any(|(earlier, _)| earlier == name) {
             return Err(format!("{name} is given twice"));
         }
     }
     Ok(())
+}
+
+fn check_value(name: &str, kind: Kind, value: &str) -> Result<(), String> {
+    let is_among = |values: &[&str]| values.iter().any(|known| known.eq_ignore_ascii_case(value));
+    match kind {
+        Kind::OneOf(values) if !is_among(values) => Err(format!("{name} must be one of {}", values.join(", "))),
+        Kind::Flag if is_among(&NEGATIONS) => Err(format!("{name} takes no value; to turn it off, leave it out")),
+        _ => Ok(()),
+    }
 }
 
 fn find<'a>(known: &'a [Description], name: &str) -> Option<&'a Description> {

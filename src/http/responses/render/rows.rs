@@ -1,8 +1,7 @@
 //! The rows of one statement, with the names and types of their columns.
 
-use std::cmp::Reverse;
-
 use crate::requests::params::Options;
+use rqlite_base::column_names;
 use rqlite_base::go::date;
 use rqlite_base::go::json_writer::{Json, string_length};
 use rqlite_db::value::{Columns, ValueRef};
@@ -32,30 +31,20 @@ enum Conversion {
     Boolean,
 }
 
-/// Why a row can't be rendered.
-pub(crate) enum RowError {
-    /// The statement fails with this message.
-    Value(String),
-    /// Quirk: as in rqlite, an infinite number fails the whole request, not only its statement.
-    Infinity(String),
-}
-
-impl From<date::Error> for RowError {
-    fn from(error: date::Error) -> Self {
-        Self::Value(error.to_string())
-    }
-}
+/// Quirk: as in rqlite, an infinite number fails the whole request with this message, not only its statement.
+pub(crate) struct Infinity(pub(crate) String);
 
 impl Rows {
     /// The option `qualify_columns` applies only to reads, not to the rows of a RETURNING clause.
     pub(crate) fn new(options: Options, columns: &Columns, is_read: bool) -> Self {
         let qualify = is_read && options.qualify_columns;
-        let columns: Vec<Column> = (0..columns.names.len()).map(|at| Column::new(columns, at, qualify)).collect();
+        let mut columns: Vec<Column> = (0..columns.names.len()).map(|at| Column::new(columns, at, qualify)).collect();
         let mut sorted: Vec<usize> = (0..columns.len()).collect();
         if options.associative {
-            // If several columns have the same name, only the last of them is shown.
-            sorted.sort_by_key(|at| (&columns[*at].name, Reverse(*at)));
-            sorted.dedup_by_key(|at| &columns[*at].name);
+            let names: Vec<&String> = columns.iter().map(|column| &column.name).collect();
+            let names = column_names::distinct(&names);
+            columns.iter_mut().zip(names).for_each(|(column, name)| column.name = name);
+            sorted.sort_by_key(|at| &columns[*at].name);
         }
         Self { options, columns, sorted, count: 0 }
     }
@@ -84,7 +73,7 @@ impl Rows {
             let rest = 64 + 2 * column.name.len();
             rest + match value {
                 ValueRef::Text(text) => string_length(text),
-                ValueRef::Blob(blob) if column.is_textual() && !self.options.stored => string_length(blob),
+                ValueRef::Blob(blob) if !self.options.stored && column.shows_as_text(blob) => string_length(blob),
                 ValueRef::Blob(blob) if self.options.blob_array => number * blob.len(),
                 ValueRef::Blob(blob) => blob.len().div_ceil(3) * 4,
                 _ => 0,
@@ -93,7 +82,7 @@ impl Rows {
         self.columns.iter().zip(row).map(rendered).sum()
     }
 
-    pub(crate) fn write(&self, json: &mut Json, row: &[ValueRef]) -> Result<(), RowError> {
+    pub(crate) fn write(&self, json: &mut Json, row: &[ValueRef]) -> Result<(), Infinity> {
         json.item();
         let associative = self.options.associative;
         json.open(if associative { b'{' } else { b'[' });
@@ -124,24 +113,28 @@ impl Rows {
         }
     }
 
-    fn write_value(&self, json: &mut Json, column: &Column, value: ValueRef) -> Result<(), RowError> {
+    fn write_value(&self, json: &mut Json, column: &Column, value: ValueRef) -> Result<(), Infinity> {
         match (value, column.conversion) {
             (ValueRef::Null, _) => json.literal("null"),
-            (ValueRef::Integer(integer), Conversion::Date) => json.string(date::of_integer(integer)?.as_bytes()),
-            (ValueRef::Integer(integer), Conversion::Boolean) => {
-                json.literal(if integer > 0 { "true" } else { "false" });
-            }
-            (ValueRef::Integer(integer), Conversion::None) => json.integer(integer),
+            (ValueRef::Integer(integer), Conversion::Date) => match date::of_integer(integer) {
+                Some(date) => json.string(date.as_bytes()),
+                None => json.integer(integer),
+            },
+            (ValueRef::Integer(0), Conversion::Boolean) => json.literal("false"),
+            (ValueRef::Integer(1), Conversion::Boolean) => json.literal("true"),
+            (ValueRef::Integer(integer), _) => json.integer(integer),
             (ValueRef::Real(real), _) if real.is_infinite() => {
                 let sign = if real > 0.0 { '+' } else { '-' };
-                return Err(RowError::Infinity(format!(
+                return Err(Infinity(format!(
                     "json: error calling MarshalJSON for type *http.DBResults: json: unsupported value: {sign}Inf"
                 )));
             }
             (ValueRef::Real(real), _) => json.real(real),
-            (ValueRef::Text(text), Conversion::Date) => json.string(date::of_text(text)?.as_bytes()),
+            (ValueRef::Text(text), Conversion::Date) => {
+                json.string(date::of_text(text).as_ref().map_or(text, String::as_bytes));
+            }
             (ValueRef::Text(text), _) => json.string(text),
-            (ValueRef::Blob(blob), _) if column.is_textual() => json.string(blob),
+            (ValueRef::Blob(blob), _) if column.shows_as_text(blob) => json.string(blob),
             (ValueRef::Blob(blob), _) => self.write_blob(json, blob),
         }
         Ok(())
@@ -233,15 +226,17 @@ impl Column {
                 ValueRef::Null => "",
                 ValueRef::Integer(_) => "integer",
                 ValueRef::Real(_) => "real",
+                ValueRef::Blob(blob) if str::from_utf8(blob).is_err() => "blob",
                 ValueRef::Text(_) | ValueRef::Blob(_) => "text",
             });
         }
     }
 
-    /// Whether BLOBs in this column are shown as text.
-    fn is_textual(&self) -> bool {
+    /// Whether a BLOB in this column is shown as text. One that isn't UTF-8 would lose bytes that way.
+    fn shows_as_text(&self, blob: &[u8]) -> bool {
         const PREFIXES: [&str; 6] = ["varchar", "varying character", "nchar", "native character", "nvarchar", "clob"];
-        matches!(self.kind.as_str(), "" | "text" | "json")
-            || PREFIXES.iter().any(|prefix| self.kind.starts_with(prefix))
+        let is_textual = matches!(self.kind.as_str(), "" | "text" | "json")
+            || PREFIXES.iter().any(|prefix| self.kind.starts_with(prefix));
+        is_textual && str::from_utf8(blob).is_ok()
     }
 }

@@ -66,13 +66,13 @@ fn reads() {
 }
 
 #[test]
-fn maps_are_sorted_and_the_last_of_equal_names_counts() {
+fn maps_are_sorted_and_the_last_of_equal_names_keeps_it() {
     let named = columns(&[("z", ""), ("a", ""), ("M", ""), ("a", "")]);
     let row = [1, 2, 3, 4].map(Value::Integer);
     check(
         Options { associative: true, ..plain() },
         |render| query(render, &named, [&row[..]]),
-        r#"{"results":[{"types":{"M":"integer","a":"integer","z":"integer"},"rows":[{"M":3,"a":4,"z":1}]}]}"#,
+        r#"{"results":[{"types":{"M":"integer","a":"integer","a:1":"integer","z":"integer"},"rows":[{"M":3,"a":4,"a:1":2,"z":1}]}]}"#,
     );
 }
 
@@ -100,19 +100,20 @@ fn values_follow_the_declared_type() {
     value("", Value::Blob(b"abc".into()), r#"text "abc""#);
     value("", Value::Null, " null");
     value("boolean", int(1), "boolean true");
-    value("BOOLEAN", int(-1), "boolean false");
+    value("BOOLEAN", int(0), "boolean false");
+    value("boolean", int(-1), "boolean -1");
     value("boolean", text("true"), r#"boolean "true""#);
     value("boolean", Value::Real(0.5), "boolean 0.5");
     value("bool", int(1), "bool 1");
     value("date", int(0), r#"date "1970-01-01T00:00:00Z""#);
     value("DateTime", text("2021-06-07 08:09"), r#"datetime "2021-06-07T08:09:00Z""#);
-    value("timestamp", text("x"), r#"timestamp "0001-01-01T00:00:00Z""#);
+    value("timestamp", text("x"), r#"timestamp "x""#);
     value("timestamp", Value::Real(1.5), "timestamp 1.5");
     value("timestamp", Value::Blob(b"x".into()), r#"timestamp "eA==""#);
     value("datetime(6)", text("2021-06-07"), r#"datetime(6) "2021-06-07""#);
     value("blob", text("abc"), r#"blob "abc""#);
     value("blob", Value::Blob(vec![]), r#"blob """#);
-    value("json", Value::Blob(b"{}\xff".into()), r#"json "{}\ufffd""#);
+    value("json", Value::Blob(b"{}\xff".into()), r#"json "e33/""#);
     value("clob(1)", Value::Blob(b"x".into()), r#"clob(1) "x""#);
     value("character(5)", Value::Blob(b"abc".into()), r#"character(5) "YWJj""#);
 
@@ -171,24 +172,17 @@ fn a_failed_statement_shows_nothing_but_its_error() {
         render.begin(&columns(&[("b", "")]));
         render.row(&[Value::Integer(2).borrow()]).unwrap();
         render.error("integer overflow");
-        query(render, &columns(&[("dt", "datetime")]), [&[Value::Integer(1_000_000_000_000)][..]]);
         render.error("no such table: ghost");
-        render.result(&StatementResult::Rows {
-            columns: columns(&[("dt", "datetime")]).into(),
-            rows: vec![vec![Value::Integer(1_000_000_000_000)]],
-            elapsed: TIME,
-            is_read: false,
-        });
     };
     check(
         plain(),
         fails,
-        r#"{"results":[{"columns":["a"],"types":["integer"],"values":[[1]]},{"error":"integer overflow"},{"error":"Time.MarshalText: year outside of range [0,9999]"},{"error":"no such table: ghost"},{"error":"Time.MarshalText: year outside of range [0,9999]"}]}"#,
+        r#"{"results":[{"columns":["a"],"types":["integer"],"values":[[1]]},{"error":"integer overflow"},{"error":"no such table: ghost"}]}"#,
     );
     check(
         Options { associative: true, ..plain() },
         fails,
-        r#"{"results":[{"types":{"a":"integer"},"rows":[{"a":1}]},{"rows":[],"error":"integer overflow"},{"rows":[],"error":"Time.MarshalText: year outside of range [0,9999]"},{"rows":[],"error":"no such table: ghost"},{"error":"Time.MarshalText: year outside of range [0,9999]"}]}"#,
+        r#"{"results":[{"types":{"a":"integer"},"rows":[{"a":1}]},{"rows":[],"error":"integer overflow"},{"rows":[],"error":"no such table: ghost"}]}"#,
     );
 }
 

@@ -88,6 +88,18 @@ fn quotes_mean_the_same_in_a_whole_column() {
 }
 
 #[test]
+fn an_escaped_formula_is_the_original_string() {
+    check("n,\"'@v\"\n1,\"'=1\"\n2,\"''=1\"\n", "", "", "n INTEGER, @v TEXT\n1,'=1'\n2,'''=1'\n");
+    check("n,v\n1,\"'-5\"\n2,-5\n", "", "", "\n1,'-5'\n2,-5\n");
+    check("\"v\"\n\"'-5\"\n\"'+49 171\"\n", "", "", "v TEXT\n'-5'\n'+49 171'\n");
+    check("n\tv\n1\t\"'=1\"\n", "", "", "\n1,'=1'\n");
+    // No export has written these.
+    check("n,v\n1,'=1\n2,\"'s\"\n", "", "", "\n1,'''=1'\n2,'''s'\n");
+    check("n,v\n1,\"'=1\"\n", "--csv", "", "\n1,'''=1'\n");
+    check(r#"{"v": "'=1"}"#, "", "", "\n'''=1'\n");
+}
+
+#[test]
 fn decimal_commas_in_one_column_cast_doubt_on_points_in_another() {
     check("n,price\n1.250,\"1.003,75\"\n", "", "", "column n has '1.250', which may have decimals or thousands");
     check("month;price\n10.2020;1.003,75\n", "", "", "month TEXT, price REAL\n'10.2020',1003.75\n");

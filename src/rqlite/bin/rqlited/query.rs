@@ -26,10 +26,8 @@ const PRINT_BYTES: usize = 64 << 10;
 
 pub fn run(path: &Path, at: &str, sql: &str, extensions: &[PathBuf]) -> ExitCode {
     super::recovery::run(async |world| {
-        let settings = config::Restore {
-            at: recovery::Target::parse(at, world.clock.now())?,
-            ..config::recovery_of(world, path)?
-        };
+        let settings =
+            config::Restore { at: recovery::Target::parse(at, &*world.clock)?, ..config::recovery_of(world, path)? };
         let statements: Vec<&str> = sql::statements(sql).collect();
         if statements.is_empty() {
             return Err("-query has no SQL statement".into());

@@ -204,7 +204,7 @@ fn ensure_free(file: &Path) -> Result<(), String> {
 
 pub fn restore(path: &Path, at: &str, file: &Path, extensions: &[PathBuf]) -> ExitCode {
     run(async |world| {
-        let at = recovery::Target::parse(at, world.clock.now())?;
+        let at = recovery::Target::parse(at, &*world.clock)?;
         ensure_free(file)?;
         let settings = config::Restore { at, ..config::recovery_of(world, path)? };
         let http = Http::new(world)?;

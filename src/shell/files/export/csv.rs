@@ -4,20 +4,27 @@
 //! column also has numbers, or has a *misleading* string, which an import would read as something else, such as `123`.
 //! Quotes mark a value only if CSV doesn't need them anyway. For the other values, the column's name is quoted too,
 //! which marks all quoted values of the column. `docs/guide/import.md` has these rules from the reader's side.
+//!
+//! An escaped formula is quoted too. An import drops its apostrophe first, so these rules apply to the original string.
 
 use std::io::{self, Write};
 
 use super::rows::{Field, Kind};
+use crate::output::formulas::{Formulas, looks_escaped};
 use crate::settings::Settings;
 use rqlite_import::table::quoting::{are_needless, is_for_numbers, is_misleading};
 
 /// Finds out from all rows which quotes a table needs, and then writes the rows.
-pub(super) struct Quotes {
+pub(super) struct Quotes<'a> {
     has_names: bool,
     null: String,
     columns: Vec<Column>,
     /// Whether the table has a row in which all values are NULL.
     has_empty_row: bool,
+    /// `None`: strings are written exactly.
+    formulas: Option<&'a Formulas>,
+    /// Whether an exact string was written that an import takes for an escaped formula.
+    pub has_false_escapes: bool,
 }
 
 #[derive(Clone, Default)]
@@ -37,21 +44,34 @@ impl Column {
         self.has_misleading || (self.has_numbers && self.has_texts)
     }
 
+    /// Whether `text` is quoted to mark it. A string that looks escaped keeps its apostrophe only without quotes, but
+    /// can't do without them among numbers.
+    fn marks(&self, text: &str) -> bool {
+        self.is_marked() && (self.has_numbers || !looks_escaped(text))
+    }
+
     /// Whether the column's name is quoted, which marks all quoted values of the column as strings.
     fn marks_name(&self) -> bool {
         self.has_unmarked_misleading || (self.has_numbers && self.has_unmarked)
     }
 }
 
-impl Quotes {
+impl<'a> Quotes<'a> {
     /// `types` has the declared type of each of the `count` columns, if the node has sent them.
-    pub(super) fn new(settings: &Settings, count: usize, types: &[String]) -> Quotes {
+    pub(super) fn new(settings: &Settings, count: usize, types: &[String], formulas: Option<&'a Formulas>) -> Self {
         let column = |at| Column {
             has_numbers: types.get(at).is_some_and(|kind: &String| is_for_numbers(kind)),
             ..Column::default()
         };
         let null = settings.null.clone().unwrap_or_default();
-        Quotes { has_names: settings.headers, null, columns: (0..count).map(column).collect(), has_empty_row: false }
+        Quotes {
+            has_names: settings.headers,
+            null,
+            columns: (0..count).map(column).collect(),
+            has_empty_row: false,
+            formulas,
+            has_false_escapes: false,
+        }
     }
 
     /// Notes a row in the first pass.
@@ -76,19 +96,19 @@ impl Quotes {
         }
     }
 
-    pub(super) fn write_names(&self, names: &[String], out: &mut impl Write) -> io::Result<()> {
+    pub(super) fn write_names(&mut self, names: &[String], out: &mut impl Write) -> io::Result<()> {
         if !self.has_names {
             return Ok(());
         }
         let mut are_all_quoted = true;
-        for (at, (name, column)) in names.iter().zip(&self.columns).enumerate() {
+        for (at, name) in names.iter().enumerate() {
+            let column = &self.columns[at];
             // A file that begins like this may be taken for another format, or its first line for a comment.
             let signs = ['[', '{', '<', '%', '/', '`', '#', '-', '\u{feff}'];
             let is_odd = at == 0 && (name.starts_with(signs) || name.starts_with("sep=") || self.has_empty_row);
             let is_marked = column.marks_name() || is_odd || name.starts_with(char::is_numeric) || is_misleading(name);
-            are_all_quoted &= is_marked || needs_quotes(name);
             out.write_all(if at > 0 { b"," } else { b"" })?;
-            write_field(name, is_marked, out)?;
+            are_all_quoted &= self.write_text(name, is_marked, out)?;
         }
         // In a file that quotes every field, quotes don't mark strings. If all names are quoted, an empty name without
         // quotes is therefore added to the header.
@@ -96,19 +116,32 @@ impl Quotes {
         out.write_all(if lacks_plain { b",\n" } else { b"\n" })
     }
 
-    pub(super) fn write_row(&self, row: &[Field], out: &mut impl Write) -> io::Result<()> {
-        for (at, (field, column)) in row.iter().zip(&self.columns).enumerate() {
+    pub(super) fn write_row(&mut self, row: &[Field], out: &mut impl Write) -> io::Result<()> {
+        for (at, field) in row.iter().enumerate() {
             if at > 0 {
                 out.write_all(b",")?;
             }
             match field.kind {
                 Kind::Null if self.null.is_empty() => {}
-                Kind::Null => write_field(&self.null, false, out)?,
+                Kind::Null => write_field(&self.null, needs_quotes(&self.null), out)?,
                 Kind::Number => out.write_all(&field.bytes)?,
-                Kind::Text | Kind::Blob => write_field(&field.text(), column.is_marked(), out)?,
+                Kind::Text | Kind::Blob => {
+                    let text = field.text();
+                    self.write_text(&text, self.columns[at].marks(&text), out)?;
+                }
             }
         }
         out.write_all(b"\n")
+    }
+
+    /// Writes a name or a string, and returns whether it is quoted.
+    fn write_text(&mut self, text: &str, is_marked: bool, out: &mut impl Write) -> io::Result<bool> {
+        if let Some(escaped) = self.formulas.and_then(|formulas| formulas.escape(text)) {
+            return write_quoted(&escaped, out).map(|()| true);
+        }
+        let is_quoted = is_marked || needs_quotes(text);
+        self.has_false_escapes |= is_quoted && looks_escaped(text);
+        write_field(text, is_quoted, out).map(|()| is_quoted)
     }
 }
 
@@ -119,10 +152,11 @@ fn needs_quotes(text: &str) -> bool {
     text.is_empty() || text == r"\." || text.trim().len() != text.len() || text.bytes().any(is_special)
 }
 
-fn write_field(text: &str, is_marked: bool, out: &mut impl Write) -> io::Result<()> {
-    if !is_marked && !needs_quotes(text) {
-        return out.write_all(text.as_bytes());
-    }
+fn write_field(text: &str, is_quoted: bool, out: &mut impl Write) -> io::Result<()> {
+    if is_quoted { write_quoted(text, out) } else { out.write_all(text.as_bytes()) }
+}
+
+fn write_quoted(text: &str, out: &mut impl Write) -> io::Result<()> {
     out.write_all(b"\"")?;
     for part in text.split_inclusive('"') {
         out.write_all(part.as_bytes())?;

@@ -31,6 +31,7 @@ unsafe extern "C" {
     fn rqlite_is_connecting(db: *mut ffi::sqlite3) -> c_int;
     /// In `src/stand-ins/sqlite/switches.c`.
     fn rqlite_set_switch(db: *mut ffi::sqlite3, bit: c_int, is_on: c_int) -> c_int;
+    fn rqlite_has_switch(db: *mut ffi::sqlite3, bit: c_int) -> c_int;
     /// In `src/stand-ins/sqlite/added.c`.
     fn rqlite_has_function(db: *mut ffi::sqlite3, name: *const c_char, arguments: c_int) -> c_int;
     fn rqlite_mark_as_added(db: *mut ffi::sqlite3, name: *const c_char, arguments: c_int);
@@ -86,6 +87,16 @@ pub enum Switch {
     LacksAddedFunctions = 16,
     /// `PRAGMA table_list` and [`changed_columns`] know only the shadow tables that a module declares.
     OnlyDeclaredShadows = 32,
+    /// The work within a function isn't charged (`src/stand-ins/sqlite/work.c`).
+    WorksForFree = 64,
+    /// A page that has listed free pages isn't filled with zeros when it is reused.
+    KeepsReusedTrunks = 128,
+    /// `PRAGMA secure_delete` sets and returns [`Switch::Erases`], and leaves SQLite's own flag alone.
+    PragmaSetsErasure = 256,
+    /// A page is filled with zeros when it is freed, because the running request has asked for that.
+    Erases = 512,
+    /// The same, whatever the running request has asked for.
+    ErasesForCluster = 1024,
 }
 
 /// Lets `create` define an added function (`src/stand-ins/sqlite/added.c`), unless an extension has defined it.
@@ -110,6 +121,11 @@ pub fn set_switch(connection: &Connection, switch: Switch, is_on: bool) -> Resul
     // SAFETY: the connection is open.
     let code = unsafe { rqlite_set_switch(connection.handle(), switch as c_int, is_on.into()) };
     if code == ffi::SQLITE_OK { Ok(()) } else { Err(Error::SqliteFailure(ffi::Error::new(code), None)) }
+}
+
+pub fn has_switch(connection: &Connection, switch: Switch) -> bool {
+    // SAFETY: the connection is open.
+    unsafe { rqlite_has_switch(connection.handle(), switch as c_int) != 0 }
 }
 
 /// Returns the value of the connection's last `PRAGMA auto_vacuum`, which the next `VACUUM` gives the database.

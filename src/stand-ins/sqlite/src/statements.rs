@@ -19,6 +19,10 @@ unsafe extern "C" {
     /// running. Returns SQLite's result code.
     pub fn rqlite_plan_statement(statement: *mut ffi::sqlite3_stmt) -> c_int;
 
+    /// Makes columns of text refuse the BLOB that has just been bound to parameter `index`
+    /// (`src/stand-ins/sqlite/spelled.c`).
+    pub fn rqlite_mark_spelled(statement: *mut ffi::sqlite3_stmt, index: c_int);
+
     /// Whether a statement or one of its triggers reads or writes a virtual table that can be written.
     pub fn rqlite_uses_virtual_table(statement: *mut ffi::sqlite3_stmt) -> c_int;
 }

@@ -37,6 +37,14 @@ const SUCCESSOR_POLL_INTERVAL: Duration = Duration::from_millis(5);
 impl Members {
     /// Hands leadership to the node `to`, or to the best [`successor`]. Returns once another node leads.
     pub async fn step_down(self: &Arc<Self>, to: Option<&str>, timeout: Duration) -> Result<(), Error> {
+        self.check_step_down(to)?;
+        let (this, to) = (self.clone(), to.map(NodeId::from));
+        // Other requests wait for the transfer, so it runs to its end even if the client disconnects.
+        run_to_completion(async move { this.hand_over(to.as_ref(), timeout).await }).await
+    }
+
+    /// Fails if [`Members::step_down`] can't even begin.
+    pub fn check_step_down(&self, to: Option<&str>) -> Result<(), Error> {
         let members = self.list();
         let member = match to {
             Some(to) => Some(members.iter().find(|member| member.id == to).ok_or(Error::NodeNotFound)?),
@@ -49,17 +57,12 @@ impl Members {
         if to == Some(ours) {
             return Err(Error::AlreadyLeader);
         }
-        let to = match member {
+        match member {
             // A node without a vote can't be elected.
-            Some(member) if !member.is_voter => return Err(Error::NotVoter),
-            None if !members.iter().any(|it| it.id != *ours && it.is_voter && it.node.wants_vote) => {
-                return Err(Error::NoPeer);
-            }
-            member => member.map(|member| NodeId::from(member.id.as_str())),
-        };
-        let this = self.clone();
-        // Other requests wait for the transfer, so it runs to its end even if the client disconnects.
-        run_to_completion(async move { this.hand_over(to.as_ref(), timeout).await }).await
+            Some(member) if !member.is_voter => Err(Error::NotVoter),
+            None if !members.iter().any(|it| it.id != *ours && it.is_voter && it.node.wants_vote) => Err(Error::NoPeer),
+            _ => Ok(()),
+        }
     }
 
     /// Holds back new transactions and loads until the returned guard is dropped, and waits briefly for the open ones

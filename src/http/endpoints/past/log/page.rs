@@ -65,6 +65,8 @@ pub(crate) struct Filter {
     from: Option<UnixTime>,
     pub until: Option<UnixTime>,
     pub selection: Selection,
+    /// Only writes whose [`Author`] has this number.
+    pub client: Option<u64>,
     table: Option<String>,
     /// Only writes that have changed, or deleted, more rows than this.
     changed: Option<u32>,
@@ -132,6 +134,7 @@ impl Filter {
             from: time("from", &params.from)?,
             until: time("until", &params.until)?,
             selection: selection([&params.text, &params.user, &params.address])?,
+            client: None,
             table: params.table.as_deref().map(str::to_lowercase),
             changed: rows("changed", &params.changed)?,
             deleted: rows("deleted", &params.deleted)?,
@@ -288,12 +291,13 @@ impl Page {
 
     /// Whether the entry matches the filter, and the search is still running.
     pub(crate) fn matches(&self, entry: &Archived, outcome: Outcome) -> bool {
-        let Filter { from, until, selection, table, .. } = &self.filter;
+        let Filter { from, until, selection, client, table, .. } = &self.filter;
         let is_possible = self.progress == Progress::Searching && entry.index < self.end;
         let (Some(command), true) = (entry.command.as_deref(), is_possible) else { return false };
         let time = UnixTime::from_millis(writes::time_ms(command));
         let is_in_time = from.is_none_or(|from| time >= from) && until.is_none_or(|until| time < until);
-        if !is_in_time || !selection.has_author(&writes::author(command)) {
+        let author = writes::author(command);
+        if !is_in_time || !selection.has_author(&author) || client.is_some_and(|client| client != author.client) {
             return false;
         }
         let Some(write) = Write::of(command) else { return false };
@@ -370,7 +374,10 @@ impl Page {
         };
         let mut json = json!({"index": index, "time": rfc3339(Some(UnixTime::from_millis(writes::time_ms(command)))), "kind": kind});
         if self.timeline != self.own && has_begun(&self.timeline) {
-            json["write"] = format!("{}/{index}", self.timeline).into();
+            json["write"] = format!("{}:{index}", self.timeline).into();
+        }
+        if self.filter.client.is_some() {
+            json["own"] = true.into();
         }
         let author = if self.sees_values { writes::author(command) } else { Author::default() };
         if !author.user.is_empty() {
@@ -444,7 +451,7 @@ impl Page {
         let mut statement = json!({"sql": budget.text(&written.sql)});
         let mut named = Map::new();
         let mut values = Vec::new();
-        for Parameter { name, value } in written.parameters() {
+        for Parameter { name, value, .. } in written.parameters() {
             if budget.bytes == 0 {
                 budget.is_exceeded = true;
                 break;

@@ -16,6 +16,7 @@ use rqlite_db::past::DatabaseFile;
 use rqlite_db::table_set::TableSet;
 use rqlite_db::temporary::{TemporaryDirectory, TemporaryFile};
 use rqlite_db::undo::{self, Deletions, Findings, Proved, Report, Settled, StateFiles, States, StopGuard};
+use rqlite_raft::types::proto::AppliedUndo;
 
 /// What planning has found.
 pub(super) struct Planned {
@@ -75,7 +76,7 @@ impl Undo {
             room: self.executor.free_space.bytes().unwrap_or(u64::MAX) / SCRATCH_PART,
             deletions: self.deletions(&step),
         };
-        let undone_by = step.undone.as_ref().and_then(|it| self.log.outcomes.lock().undone_by(it));
+        let earlier = step.undone.as_ref().and_then(|it| self.log.observed.lock().undos.of(it).cloned());
         let stop = StopGuard::default();
         let handle = stop.handle();
         let settler = Settler { lane: Lane::background(&*lanes, "compare", None), _stop: stop };
@@ -90,12 +91,10 @@ impl Undo {
             };
             let Proved { report, plan: path, findings } = states.explain(proved)?;
             let report = step.before.with_kept(report);
-            let Some(path) = path else { return Ok((report, None, false)) };
-            if let Some(index) = undone_by {
-                let why =
-                    format!("write {index} has undone this write already, and others have written to its rows since");
-                return Ok((Report { refusal: Some(why), ..report }, None, false));
+            if let Some(earlier) = earlier {
+                return Ok((repeated(report, path.is_some(), &earlier), None, false));
             }
+            let Some(path) = path else { return Ok((report, None, false)) };
             disk.rename(&path, plan.path())?;
             if will_settle {
                 *kept = findings.map(|findings| OpenStates {
@@ -170,6 +169,21 @@ impl Drop for Settler {
         // Close and remove the files on the lane, because that takes time for large files.
         self.lane.begin(|kept| *kept = None);
     }
+}
+
+/// Returns the report of an undo whose writes the `earlier` one has undone. It changes nothing, because a row that it
+/// `would_change` may be one that the earlier undo has restored, and that somebody has written again on purpose.
+fn repeated(report: Report, would_change: bool, AppliedUndo { index, is_complete, .. }: &AppliedUndo) -> Report {
+    let why = match (is_complete, would_change) {
+        (true, false) => return Report::default(),
+        (true, true) => {
+            format!("write {index} has undone this write already, and others have written to its rows since")
+        }
+        (false, _) => format!(
+            "write {index} has undone a part of this write already. To take back more, undo write {index}, and then this one again"
+        ),
+    };
+    Report { refusal: Some(why), ..report }
 }
 
 /// Returns the content of a file, unless it has more than `bytes_max`.
