@@ -194,6 +194,8 @@ fn after_a_pause_that_is_longer_than_the_retention_it_fetches_only_what_differs(
         production.post("/db/execute", json!([fill]), MINUTE).await;
         production.write().await;
         standby.wait_for_rows(&production.rows).await;
+        // Only the pages of the main file are reused, and a backup moves those of the WAL there.
+        assert_eq!(standby.client.get("/db/backup?noleader", MINUTE).await.unwrap().status, 200);
         let next = format!("/log/{:020}.gz", standby.status("standby.index").await.as_u64().unwrap() + 1);
         standby.kill().await;
         for exists in [true, false] {

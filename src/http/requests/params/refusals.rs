@@ -21,6 +21,9 @@ const WEAKENING: [&str; 2] = ["queue", "noleader"];
 /// Values with which a client wants to turn a flag off.
 const NEGATIONS: [&str; 4] = ["false", "0", "no", "off"];
 
+/// The only flag that such a value does turn off.
+const OBEYS_NEGATION: &str = "force";
+
 /// How similar a name must be to be suggested, from 0 to 1.
 const SIMILARITY_MIN: f64 = 0.5;
 
@@ -82,7 +85,9 @@ fn check_value(name: &str, kind: Kind, value: &str) -> Result<(), String> {
     let is_among = |values: &[&str]| values.iter().any(|known| known.eq_ignore_ascii_case(value));
     match kind {
         Kind::OneOf(values) if !is_among(values) => Err(format!("{name} must be one of {}", values.join(", "))),
-        Kind::Flag if is_among(&NEGATIONS) => Err(format!("{name} takes no value; to turn it off, leave it out")),
+        Kind::Flag if is_among(&NEGATIONS) && name != OBEYS_NEGATION => {
+            Err(format!("{name} takes no value; to turn it off, leave it out"))
+        }
         _ => Ok(()),
     }
 }
