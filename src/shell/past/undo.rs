@@ -38,6 +38,9 @@ impl Arguments {
             };
             let typed = |after: &str| format!(" {}", argument[..argument.len() - after.len()].trim());
             argument = match log::OPTIONS.into_iter().chain(["write", "beside"]).find_map(option) {
+                Some(("write", ..)) if parsed.write.is_some() => {
+                    return Err(Error::Usage("nothing was changed: two writes are named; undo one at a time".into()));
+                }
                 Some(("write", write, after)) => {
                     parsed.write = Some(write);
                     after
@@ -150,7 +153,9 @@ mod tests {
 
     #[test]
     fn an_unknown_or_repeated_option_is_refused() {
-        for argument in ["--help", "-h", "57 --partail", "--text", "57 --partial=no", "--text a --text b"] {
+        for argument in
+            ["--help", "-h", "57 --partail", "--text", "57 --partial=no", "--text a --text b", "57 --write 58"]
+        {
             assert!(Arguments::parse(argument).is_err(), "{argument}");
         }
     }
