@@ -37,6 +37,8 @@ const FIRST_KIND: u32 = 10;
 const CHOICES: [u32; 3] = [20, 21, 26];
 /// Those of [`LoadChunk`] and [`LoadCommit`].
 const LOAD_PARTS: [u32; 2] = [14, 15];
+/// Those of [`Boot`] and [`Restore`].
+const FROM_FILES: [u32; 2] = [18, 26];
 /// That of [`Settings`], and those of [`Settings`] and [`Recompute`].
 const SETTINGS: u32 = 12;
 const VERSIONED: [u32; 2] = [SETTINGS, 20];
@@ -87,6 +89,11 @@ fn part_of_load(command: &Bytes) -> Option<Command> {
 /// See [`LoadCommit::is_archived_as_base`].
 pub fn is_archived_as_base(command: &Bytes) -> bool {
     matches!(part_of_load(command).and_then(|part| part.kind), Some(Kind::LoadCommit(commit)) if commit.is_archived_as_base)
+}
+
+/// Whether the encoded `command` replaces the database with a file that a replay of the log may not have.
+pub fn needs_file(command: &Bytes) -> bool {
+    kind_number(command).is_some_and(|kind| FROM_FILES.contains(&kind)) || is_archived_as_base(command)
 }
 
 /// Decodes `command` if it is a chunk of a load.

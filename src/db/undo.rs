@@ -23,6 +23,7 @@
 //! - [`modules`] says how the rows of a virtual table are reverted, and [`module_guards`] when they can't be.
 //!   [`vectors`] has what is special about sqlite-vec.
 //! - [`locate`] finds these rows in `now`, and [`cells`] and [`carry`] merge them with later writes.
+//!   [`rewrites`] finds the later writes that no state shows.
 //! - [`foreign_keys`], [`search`] and [`ties`] find the rows that depend on each other. If a row is kept,
 //!   [`dependents`] also keeps the rows that depend on it. [`counters`] restores the counters of AUTOINCREMENT.
 //! - [`steps`] writes the statements to a [`plan`], [`apply`] runs them, and [`proof`] checks their result.
@@ -50,6 +51,7 @@ mod pairs;
 mod plan;
 mod proof;
 mod report;
+mod rewrites;
 mod rows;
 mod schema;
 mod search;
@@ -76,6 +78,7 @@ use migration::{Migration, Reach};
 use pairs::Pair;
 use plan::Plan;
 pub use report::{Counts, KeptRow, KeptSchema, Report, Sample, TableReport};
+pub use rewrites::{ReplayedWrite, WatchedTable};
 use search::Search;
 pub use states::{Deletions, StateFiles, States, StopGuard};
 

@@ -54,6 +54,7 @@ use rqlite_base::sql::dump::TextEncoding;
 use rqlite_base::world::{Event, Look, Origin, UnixTime, World};
 use rqlite_db::SqlError;
 use rqlite_db::capture::Capture;
+use rqlite_db::changes::Position;
 use rqlite_db::command::LoadCommit;
 use rqlite_db::current::CurrentDatabase;
 use rqlite_db::database::{Condition, Database, Fault, OpenError, Paths};
@@ -92,6 +93,8 @@ pub struct Machine {
     capture: Option<Capture>,
     /// Limit on the bytes of recorded changes.
     changes_max: u64,
+    /// In a replay whose row changes are watched: the first of them that the watcher hasn't taken.
+    watched: Option<Position>,
     /// Files that this node received from clients, and whose load or boot hasn't begun.
     spools: Vec<Spool>,
     current: Arc<CurrentDatabase>,
@@ -183,6 +186,7 @@ impl Machine {
             load: None,
             capture: None,
             changes_max: CHANGES_MAX,
+            watched: None,
             spools: Vec::new(),
             current,
             is_vacuum_unfinished: false,

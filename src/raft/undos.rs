@@ -7,10 +7,13 @@ use prost::Message;
 
 use super::types::proto::AppliedUndo;
 use rqlite_db::command::Outline;
-use rqlite_db::command::undone::Undone;
+use rqlite_db::command::undone::{Undone, WriteNumber};
 
-/// The oldest undos are forgotten beyond this size. It has room for about 300.
+/// The room for undos, which is enough for about 300. Of older ones, only the span of their writes is kept.
 const BYTES_MAX: usize = 16 << 10;
+
+/// The index of an [`AppliedUndo`] that stands for older undos. Each write in its span may have been undone.
+pub const FORGOTTEN: u64 = 0;
 
 /// The last undos of writes, the oldest first.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -24,8 +27,11 @@ impl Undos {
         }
         let mut undos = self.0.to_vec();
         undos.push(AppliedUndo { index, undone, is_complete, timeline: timeline.into() });
-        while undos.len() > 1 && undos.iter().map(Message::encoded_len).sum::<usize>() > BYTES_MAX {
-            undos.remove(0);
+        while undos.iter().map(Message::encoded_len).sum::<usize>() > BYTES_MAX
+            && let Some(oldest) = undos[..undos.len() - 1].iter().position(|undo| undo.index != FORGOTTEN)
+        {
+            let oldest = undos.remove(oldest);
+            forget(&mut undos, oldest);
         }
         self.0 = undos.into();
     }
@@ -33,25 +39,52 @@ impl Undos {
     /// Returns the undo that has dealt with all of `writes`, wholly or in part, unless it has itself been undone.
     pub fn of(&self, writes: &Undone) -> Option<&AppliedUndo> {
         let writes = self.in_own_log(writes.clone());
-        let mut later: Vec<Undone> = Vec::new();
+        self.in_effect().into_iter().find(|(_, undone)| undone.covers(&writes)).map(|(undo, _)| undo)
+    }
+
+    /// Returns the writes of `timeline` that are undone without a rest. `None` means the cluster's own log.
+    pub fn reverted(&self, timeline: Option<&str>) -> Vec<Undone> {
+        let timeline = timeline.filter(|name| !self.has_had(name));
+        let complete = self.in_effect().into_iter().filter(|(undo, _)| undo.is_complete).map(|(_, undone)| undone);
+        let mut reverted = Vec::from_iter(complete.filter(|undone| undone.writes.timeline.as_deref() == timeline));
+        reverted.iter_mut().for_each(|undone| undone.writes.timeline = None);
+        reverted
+    }
+
+    /// Returns the undos that haven't been undone themselves, the newest first, each with what it has undone.
+    fn in_effect(&self) -> Vec<(&AppliedUndo, Undone)> {
+        let mut found: Vec<(&AppliedUndo, Undone)> = Vec::new();
         for undo in self.0.iter().rev() {
             let own = Undone::entry(undo.index);
-            if !later.iter().any(|later| later.writes.covers(&own.writes)) {
-                let undone = self.in_own_log(Undone::parse(&undo.undone)?);
-                if undone.covers(&writes) {
-                    return Some(undo);
-                }
-                later.push(undone);
+            if undo.index == FORGOTTEN || !found.iter().any(|(_, later)| later.writes.covers(&own.writes)) {
+                found.extend(Undone::parse(&undo.undone).map(|undone| (undo, self.in_own_log(undone))));
             }
         }
-        None
+        found
+    }
+
+    fn has_had(&self, timeline: &str) -> bool {
+        self.0.iter().any(|undo| undo.timeline == timeline)
     }
 
     /// Drops the name of a timeline that this log has had. Clients name a write with it once that timeline has ended.
     fn in_own_log(&self, mut undone: Undone) -> Undone {
-        undone.writes.timeline.take_if(|name| self.0.iter().any(|undo| undo.timeline == *name));
+        undone.writes.timeline.take_if(|name| self.has_had(name));
         undone
     }
+}
+
+/// Widens the span of the forgotten writes in `undos` by those of `undo`. Each timeline has a span of its own.
+fn forget(undos: &mut Vec<AppliedUndo>, undo: AppliedUndo) {
+    let writes_of = |undo: &AppliedUndo| Undone::parse(&undo.undone).expect("only undos of writes are noted").writes;
+    let mut span = writes_of(&undo);
+    let is_alike = |other: &AppliedUndo| {
+        other.index == FORGOTTEN && other.timeline == undo.timeline && writes_of(other).timeline == span.timeline
+    };
+    let other = undos.iter().position(is_alike).map_or(span.clone(), |at| writes_of(&undos.remove(at)));
+    span.first = WriteNumber { index: span.first.index.min(other.first.index), request: None };
+    span.last = WriteNumber { index: span.last.index.max(other.last.index), request: None };
+    undos.insert(0, AppliedUndo { index: FORGOTTEN, undone: format!("write={span}"), is_complete: false, ..undo });
 }
 
 #[cfg(test)]
@@ -67,7 +100,8 @@ mod tests {
         assert_eq!(["5", "a/5", "b/5", "7"].map(|write| found(&undos, write)), [Some(9), Some(9), None, None]);
         undos.note("c", 12, outline("a/9"));
         assert_eq!(["5", "9"].map(|write| found(&undos, write)), [None, Some(12)]);
-        (100..5_000).for_each(|index| undos.note("c", index, outline("20")));
+        (1_000..2_000).for_each(|write| undos.note("c", write + 1_000, outline(&write.to_string())));
+        assert_eq!(["999", "1000", "1999"].map(|write| found(&undos, write)), [None, Some(FORGOTTEN), Some(2_999)]);
         assert!((300..1_500).contains(&undos.0.len()), "{}", undos.0.len());
     }
 }

@@ -12,4 +12,5 @@ pub mod points;
 pub mod replay;
 pub mod time_travel;
 pub mod timeline;
+mod watching;
 pub mod writes;

@@ -191,3 +191,14 @@ fn planning_for_new_values_is_not_charged() {
     let answers = [large.clone(), large.clone(), integer(1), large].map(&mut run);
     assert!(answers.iter().all(|answer| *answer == answers[2]), "{answers:?}");
 }
+
+/// An undo replays entries while it watches their rows. They must have the result that they had on the nodes.
+#[test]
+fn watching_the_rows_costs_no_steps() {
+    let mut node = node();
+    node.run("INSERT INTO t SELECT value FROM generate_series(1, 50000)");
+    node.machine().watch_changes().unwrap();
+    node.apply(limited(&["DELETE FROM t", "INSERT INTO t VALUES(1)"], steps(2)));
+    assert_eq!(node.value("SELECT count(*) FROM t"), "1");
+    assert_eq!(node.machine().watched_changes().unwrap().len(), 1);
+}

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::archive::{config_file, now, start, wait_for_archive};
+use crate::dumps::{file_of, load};
 use crate::time_travel::{query, value};
 use crate::undo::restore;
 
@@ -58,6 +59,32 @@ fn a_mistake_is_found_and_undone_two_recoveries_later() {
     let mistake = &writes(&node, "delete")[0]["write"];
     restore(&node, &format!("write={}&text=delete&complete", mistake.as_str().unwrap())).unwrap();
     assert_eq!(node.query(ROWS), [json!(["1,2,3,4"])]);
+}
+
+#[test]
+fn an_undo_sees_the_later_writes_of_every_timeline_and_around_a_load() {
+    let directory = tempfile::tempdir().unwrap();
+    let mut node = begin(&directory);
+    node.execute(
+        "CREATE TABLE flags(id INTEGER PRIMARY KEY, v); INSERT INTO flags VALUES(1, 0), (2, 0), (3, 0), (4, 0)",
+    );
+    node.execute("UPDATE flags SET v = 1 -- mistake");
+    let toggle = |node: &Node, id: u8| {
+        (0..2).for_each(|value| node.execute(&format!("UPDATE flags SET v = {value} WHERE id = {id}")));
+    };
+    toggle(&node, 1);
+    // A database of this size is archived as a base backup, so a replay can't pass its load.
+    node.execute("CREATE TABLE filler AS SELECT zeroblob(17000000)");
+    load(&node, &file_of(&node));
+    node.execute("DROP TABLE filler");
+    toggle(&node, 2);
+    wait_for_archive(&node);
+    node.kill();
+    let node = recover(&directory, "latest");
+    toggle(&node, 3);
+    let mistake = &writes(&node, "mistake")[0]["write"];
+    restore(&node, &format!("write={}&partial", mistake.as_str().unwrap())).unwrap();
+    assert_eq!(node.query("SELECT group_concat(v) FROM flags"), [json!(["1,1,1,0"])]);
 }
 
 #[test]

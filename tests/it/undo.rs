@@ -44,9 +44,9 @@ fn a_part_is_never_undone_in_silence() {
     let agreed = format!("write={transfer}&accept={}", shown["conflicts"].as_str().unwrap());
     // After this write, the number of conflicting rows is the same, but they aren't the conflicts that the client has
     // accepted.
-    node.execute("UPDATE accounts SET balance = 12 - balance");
+    let swap = mistake(&node, "UPDATE accounts SET balance = 12 - balance");
     assert!(restore(&node, &agreed).unwrap_err().starts_with("nothing was changed: the conflicts are others now"));
-    node.execute("UPDATE accounts SET balance = 12 - balance");
+    restore(&node, &format!("write={swap}")).unwrap();
     assert_eq!(balances(), "5,7");
     let done = restore(&node, &agreed).unwrap();
     let kept = json!([{"change": "changed", "row": ["Bo", 0], "now": ["Bo", 7], "reason": "it was changed since", "columns": ["balance"]}]);
@@ -70,6 +70,60 @@ fn a_value_that_others_have_changed_back_is_a_conflict() {
             [json!([10, u8::from(is_conflict)])]
         );
     }
+}
+
+#[test]
+fn a_value_that_others_have_changed_and_then_given_again_is_a_conflict() {
+    let node = Node::started(&[]);
+    let tables = [
+        "(id INTEGER PRIMARY KEY, v REAL, other)",
+        "(id PRIMARY KEY, v, other)",
+        "(id PRIMARY KEY, v, other) WITHOUT ROWID",
+    ];
+    let (lock, insert) = ("UPDATE t SET v = 1", "INSERT INTO t VALUES(2, 1, 0)");
+    // The write, the later ones, and whether its undo has a conflict.
+    let histories: [(&str, &[&str], bool); 9] = [
+        (lock, &["UPDATE t SET v = 0", lock], true),
+        (lock, &["DELETE FROM t", "INSERT INTO t VALUES(1, 1, 0)"], true),
+        (insert, &["DELETE FROM t WHERE id = 2", insert], true),
+        (insert, &["UPDATE t SET other = 6", "UPDATE t SET other = 0"], true),
+        (lock, &[lock, "UPDATE t SET v = 1, other = 1", "UPDATE t SET other = 0"], false),
+        (lock, &["REPLACE INTO t VALUES(1, 1, 0)"], false),
+        (lock, &["UPDATE t SET v = 0; UPDATE t SET v = 1"], false),
+        (lock, &["BEGIN; UPDATE t SET v = 0; ROLLBACK", insert], false),
+        (insert, &["UPDATE t SET v = 1 WHERE id = 1"], false),
+    ];
+    for (table, (write, later, is_conflict)) in tables.iter().flat_map(|table| histories.map(|it| (table, it))) {
+        node.execute(&format!("DROP TABLE IF EXISTS t; CREATE TABLE t{table}; INSERT INTO t VALUES(1, 0, 0)"));
+        let write = mistake(&node, write);
+        later.iter().for_each(|sql| node.execute(sql));
+        let shown = get(&node, &format!("/db/compare?write={write}")).json();
+        let undone = restore(&node, &format!("write={write}"));
+        assert_eq!([shown["complete"] == false, undone.is_err()], [is_conflict; 2], "{table} {later:?}: {shown}");
+    }
+}
+
+#[test]
+fn a_later_write_that_was_undone_is_no_conflict() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t(v); INSERT INTO t VALUES(0)");
+    let writes = [1, 0, 1].map(|value| mistake(&node, &format!("UPDATE t SET v = {value}")));
+    restore(&node, &format!("write={}", writes[0])).unwrap_err();
+    for write in writes.iter().rev() {
+        restore(&node, &format!("write={write}")).unwrap();
+    }
+    assert_eq!(value(&node, "SELECT v FROM t"), 0);
+}
+
+#[test]
+fn a_value_that_others_have_given_again_within_a_narrowed_range_is_a_conflict() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES(1, 0), (2, 0)");
+    let first = mistake(&node, "UPDATE t SET v = 1 -- job");
+    node.execute("UPDATE t SET v = 0 WHERE id = 1");
+    let last = mistake(&node, "UPDATE t SET v = 1 WHERE id = 1");
+    let answer = restore(&node, &format!("write={first}..{last}&text=job&partial")).unwrap();
+    assert_eq!((&answer["complete"], value(&node, "SELECT group_concat(v) FROM t")), (&json!(false), json!("1,0")));
 }
 
 #[test]

@@ -19,8 +19,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::ancestry::{Ancestor, Ancestry};
 use crate::access::store_errors::explain;
-use crate::archive::restoring::restore::{Access, LocalPages, LostObjects, RecoveryPoint, Replaying, Restored};
+use crate::archive::restoring::restore::{
+    Access, LocalPages, LostObjects, OnProgress, RecoveryPoint, Replaying, Restored,
+};
 use crate::archive::timelines::is_paged;
+use crate::archive::view::ranges::Range;
 use crate::archive::writing::archiver::{Archiver, has_begun};
 use crate::recovery::restore_error::{Cause, RestoreError};
 use rqlite_base::go::time::rfc3339;
@@ -45,7 +48,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 const EVICTION_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Longest wait until the archive has the last writes. It usually takes one upload interval.
-const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The error of a node without a log archive.
 pub const PITR_OFF: &str = "point-in-time recovery is off; set `history` in the file of -auto-backup";
@@ -232,11 +235,12 @@ fn add(cached: &mut Vec<CachedCopy>, point: &Key, state: CopyState) -> Result<wa
 }
 
 /// Where copies come from.
+#[derive(Clone)]
 pub struct CopySource {
     world: World,
-    store: Store,
+    pub(super) store: Store,
     /// `None`: this node has no log archive.
-    archive: Option<(Http, Location)>,
+    pub(super) archive: Option<(Http, Location)>,
     pub course: Course,
     /// Whether the client has asked for a named recovery point. A name outlives the cluster that has given it, so its
     /// recovery point may be in any timeline.
@@ -303,29 +307,9 @@ impl CopySource {
         let Some(archive) = &self.archive else { return Err(self.not_recent(point)) };
         let _replaying = cache.archive_lock.lock().await;
         let (bucket, ancestor, point) = self.find(archive, point, &timeline, index).await?;
-        let range = &ancestor.range;
-        if !range.timeline.bases.iter().all(|base| is_paged(&base.object.name)) {
-            self.store.free_space().ensure_space_for_copy().map_err(failed)?;
-        }
-        let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
-        let past = self.store.archive().recent_past().clone();
-        let local: LocalPages = Arc::new(move |page, offset| past.peek(page, offset));
-        let mut replaying = Replaying {
-            world: &self.world,
-            bucket: &bucket,
-            directory: directory.path(),
-            access: &Access::OnDemand { local: Some(local), lost: cache.lost.clone(), course: self.course.clone() },
-            received: &mut 0,
-            on_progress: &mut |message: &str| drop(state.send_replace(CopyState::Preparing(message.into()))),
-        };
-        let Restored { file, timeline, index, time, narrowed, .. } = match replaying.restore_in(range, &point).await {
-            Err(RestoreError::Replay(store::Error::Refused(why)) | RestoreError::NotFound(why))
-                if self.course.narrowing.is_some() =>
-            {
-                return Err(Error::Unknown(why));
-            }
-            restored => restored.map_err(failed)?,
-        };
+        let mut on_progress = |message: &str| drop(state.send_replace(CopyState::Preparing(message.into())));
+        let (directory, Restored { file, timeline, index, time, narrowed, .. }) =
+            self.restore(&bucket, &ancestor.range, &point, &cache.lost, &mut on_progress).await?;
         if !ancestor.shares(index) {
             return Err(not_inherited(&timeline));
         }
@@ -333,6 +317,41 @@ impl CopySource {
         let mut copy = self.store.time_travel().open_copy(directory, &file, point).map_err(failed)?;
         copy.narrowed = narrowed;
         Ok(copy)
+    }
+
+    /// Restores `point`, which `range` has, in a new directory. Pages are fetched on demand.
+    pub(super) async fn restore(
+        &self,
+        bucket: &Arc<dyn Bucket>,
+        range: &Range,
+        point: &RecoveryPoint,
+        lost: &LostObjects,
+        on_progress: OnProgress<'_>,
+    ) -> Result<(TemporaryDirectory, Restored), Error> {
+        if !range.timeline.bases.iter().all(|base| is_paged(&base.object.name)) {
+            self.store.free_space().ensure_space_for_copy().map_err(failed)?;
+        }
+        let directory = TemporaryDirectory::new(self.world.disk.clone(), self.store.temporary("restore"));
+        let past = self.store.archive().recent_past().clone();
+        let local: LocalPages = Arc::new(move |page, offset| past.peek(page, offset));
+        let access = &Access::OnDemand { local: Some(local), lost: lost.clone(), course: self.course.clone() };
+        let mut replaying = Replaying {
+            world: &self.world,
+            bucket,
+            directory: directory.path(),
+            access,
+            received: &mut 0,
+            on_progress,
+        };
+        let restored = match replaying.restore_in(range, point).await {
+            Err(RestoreError::Replay(store::Error::Refused(why)) | RestoreError::NotFound(why))
+                if self.course.narrowing.is_some() =>
+            {
+                return Err(Error::Unknown(why));
+            }
+            restored => restored.map_err(failed)?,
+        };
+        Ok((directory, restored))
     }
 
     /// Returns the error of a node without a log archive for a recovery point that isn't in its recent past.

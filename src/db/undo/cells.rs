@@ -7,6 +7,7 @@
 //! n     1        1      3     the write hasn't changed the value, so it stays as it is now
 //! n     1        2      1     a later write has changed it back: it stays, and is noted in `returned` as a conflict
 //! x     1        2      3     a later write has changed it again: a conflict, and it stays as it is now
+//! x     1        2      2     the same, if later writes have changed it and changed it back (see `rewrites`)
 //! ```
 
 use super::fate::Fate;
@@ -73,9 +74,12 @@ impl Pair {
     /// Returns the expression for the column of `table` that corresponds to the old column at `position`, in the row
     /// `alias`.
     fn counterpart(&self, table: &Table, position: usize, alias: &str) -> Option<String> {
-        let position =
-            if self.way == Way::Rebuild { table.position(&self.table().columns[position])? } else { position };
-        Some(table.value(alias, position))
+        Some(table.value(alias, self.position_in(table, position)?))
+    }
+
+    /// Returns the position in `table` of the old column at `position`.
+    fn position_in(&self, table: &Table, position: usize) -> Option<usize> {
+        if self.way == Way::Rebuild { table.position(&self.table().columns[position]) } else { Some(position) }
     }
 }
 
@@ -97,9 +101,11 @@ impl Planner<'_> {
             let values = [(after, "a"), (now, "n")].map(|(table, alias)| pair.counterpart(table, position, alias));
             let [Some(new), Some(present)] = values else { return "'b'".into() };
             let [old, new, present] = [before.value("b", position), new, present].map(|it| fingerprint::of([it]));
+            let name = pair.position_in(now, position).map(|at| &*now.columns[at]);
+            let is_rewritten = states.is_rewritten(now, name);
             format!(
                 "CASE WHEN {old}={new} THEN 'n' WHEN w.fate={GoesBack} THEN 'b' \
-                 ELSE CASE {present} WHEN {new} THEN 'b' WHEN {old} THEN 'n' ELSE 'x' END END"
+                 ELSE CASE {present} WHEN {new} THEN iif({is_rewritten},'x','b') WHEN {old} THEN 'n' ELSE 'x' END END"
             )
         });
         // A VACUUM may renumber hidden rowids. For a row without a key, the row that has the same rowid now may then be

@@ -13,6 +13,7 @@ use super::locate::Scope;
 use super::migration::{Migration, Reach};
 use super::pairs::{Pair, Way};
 use super::plan::Plan;
+use super::rewrites::WatchedTable;
 use super::schema::Table;
 use super::search::Search;
 use super::states::{Deletions, NOW, PLANNED, States};
@@ -27,6 +28,13 @@ pub struct Findings {
     pub(super) pairs: Vec<Pair>,
     pub(super) searches: Vec<Search>,
     pub(super) left_out: Vec<String>,
+}
+
+impl Findings {
+    /// Returns the tables in which the plan relies on values not having been [rewritten](super::rewrites).
+    pub fn watched_tables(&self, states: &States) -> Result<Vec<WatchedTable>> {
+        WatchedTable::among(states, &self.pairs)
+    }
 }
 
 /// The outcome of settling a plan.
@@ -61,8 +69,11 @@ pub fn settle(
 impl Planner<'_> {
     fn settle(&mut self, plan: &Path) -> Result<Settled> {
         let states = self.states;
-        let is_touched =
-            |name: &str| states.schema(NOW).table(name).is_some() && !states.is_untouched(PLANNED, NOW, [name; 2]);
+        let rewritten = self.mark_rewritten()?;
+        let is_touched = |name: &str| {
+            rewritten.iter().any(|table| table == name)
+                || states.schema(NOW).table(name).is_some() && !states.is_untouched(PLANNED, NOW, [name; 2])
+        };
         let own = self.pairs.iter().flat_map(|pair| pair.after.iter().chain(&pair.now)).map(|table| table.name.clone());
         let mut concerned = own.chain(self.relatives()?).chain(self.search_tables());
         if !concerned.any(|name| is_touched(&name)) {
@@ -86,6 +97,26 @@ impl Planner<'_> {
         self.find_dependencies()?;
         let settlement = self.try_until_accepted(Scope::Touched, |states| Plan::begin_settlement(states, plan))?;
         Ok(Settled::Revised(self.report()?, settlement))
+    }
+
+    /// Marks the rows that the plan reverts, and in which a value was rewritten after the plan was made. Returns the names
+    /// of their tables, whose pages may not differ at all.
+    fn mark_rewritten(&self) -> Result<Vec<String>> {
+        let mut tables = Vec::new();
+        for pair in self.pairs.iter().filter(|_| self.states.has_rewrites) {
+            let Some(now) = &pair.now else { continue };
+            let planned = Table { state: PLANNED, ..now.clone() };
+            let is_rewritten = self.states.is_rewritten(&planned, None);
+            let row =
+                format!("SELECT 1 FROM {} n WHERE {} AND {is_rewritten}", planned.path(), planned.is_at("n", "w.n"));
+            let rows = format!("{} AND is_given AND EXISTS({row})", pair.going());
+            if self.states.run(&format!("UPDATE main.change AS w SET planned={} WHERE {rows}", pair.part_in_plan()))?
+                > 0
+            {
+                tables.push(now.name.clone());
+            }
+        }
+        Ok(tables)
     }
 
     /// Whether a marked row is one of which the write has changed only the hidden rowid, as `REPLACE` does. The plan

@@ -90,7 +90,8 @@ impl Planner<'_> {
             let old = if pair.way == Way::Rebuild { "NULL" } else { "w.old" };
             let fate = format!(
                 "CASE WHEN NOT {is_found} THEN iif(w.old IS NULL,{IsBack},{Deleted}) \
-                 ELSE CASE {print} WHEN w.new THEN {GoesBack} WHEN {old} THEN {IsBack} ELSE {Changed} END END"
+                 ELSE CASE {print} WHEN w.new THEN iif({},{Changed},{GoesBack}) WHEN {old} THEN {IsBack} ELSE {Changed} END END",
+                states.is_rewritten(now, None)
             );
             let (last_seen, prefix) = match scope {
                 Scope::All => (after.clone(), "w.a"),

@@ -87,6 +87,8 @@ pub struct States {
     pub(super) stop: StopGuard,
     /// The state after the write. It is [`NOW`] if the undo reverts everything up to the present.
     pub(super) after: State,
+    /// Whether [`super::rewrites`] has found any.
+    pub(super) has_rewrites: bool,
     schemas: BTreeMap<State, Schema>,
     planned: Option<DatabaseFile>,
     result: RefCell<Option<DatabaseFile>>,
@@ -116,6 +118,7 @@ impl States {
             files,
             stop,
             after,
+            has_rewrites: false,
             schemas: Default::default(),
             planned: None,
             result: Default::default(),

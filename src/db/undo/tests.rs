@@ -13,6 +13,7 @@ use super::report::{SAMPLES, VALUE_BYTES_MAX};
 use super::states::{BEFORE, NOW};
 use super::*;
 use crate::binding::value::Value;
+use crate::changes;
 use crate::command::Limits;
 use crate::files::image::Image;
 use crate::past::DatabaseFile;
@@ -664,4 +665,30 @@ fn rows_in_equal_pages_are_left_out_and_no_others() {
         }
     }
     assert!(skipped.iter().all(|count| *count > 12), "only {skipped:?} comparisons have left rows out");
+}
+
+/// The pages are then as they were when the plan was made.
+#[test]
+fn a_value_that_is_rewritten_while_the_undo_is_planned_stays() {
+    let setup = "CREATE TABLE t(v); INSERT INTO t VALUES(0), (0)";
+    let mut fixture = Fixture::new(setup, "UPDATE t SET v = 1", Some(""));
+    let mut states = fixture.open();
+    states.keep_rewrites_in(&fixture.path("rewrites")).unwrap();
+    let Proved { plan: Some(plan), findings: Some(findings), .. } = prove(&states, &[]).unwrap() else {
+        panic!("no plan")
+    };
+    let row = |value| vec![changes::Value { kind: Some(changes::Kind::Integer(value)) }];
+    let update = |number: i64, before, after| {
+        let (table, columns) = ("t".into(), vec!["v".into()]);
+        let change = changes::Change { table, columns, old_row: 1, new_row: 1, before, after, ..Default::default() };
+        (ReplayedWrite { number, is_own: false }, change)
+    };
+    let later = [update(1, row(1), row(0)), update(2, row(0), row(1))];
+    WatchedTable::note(&findings.watched_tables(&states).unwrap(), &states, &later).unwrap();
+    assert!(states.find_rewrites().unwrap());
+    let settled = settle(&mut states, findings, &plan, fixture.present().0, fixture.deletions).unwrap();
+    let Settled::Revised(report, Some(settlement)) = settled else { panic!("it isn't revised") };
+    assert!(fixture.apply_settled(PlanSource::File(&plan), &fs::read(settlement).unwrap()));
+    assert_eq!(summary(report), "t 0 0 1 1, it was changed since;");
+    assert_eq!(fixture.value("SELECT group_concat(v) FROM t"), "1,0");
 }

@@ -3,14 +3,15 @@
 //!
 //! Whether changes are recorded is replicated state, because it must be the same on all nodes. A DELETE of all rows
 //! takes more steps if SQLite has to report each row, and these steps are charged to the statement's budget. If only
-//! some nodes recorded changes, the statement could time out on those nodes alone.
+//! some nodes recorded changes, the statement could time out on those nodes alone. A replay may still record changes for
+//! a [`Purpose`] of its own.
 
 use std::ffi::{CStr, c_char, c_int, c_void};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
-use rusqlite::ffi;
+use rusqlite::{Switch, ffi};
 
 use crate::binding::connection::Connection;
 use crate::binding::fault;
@@ -22,8 +23,19 @@ use crate::semantics::growth;
 #[derive(Clone)]
 pub struct Capture(Arc<Mutex<Recorder>>);
 
+/// Why changes are recorded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose {
+    /// For change data capture, on all nodes. Recording counts towards the limits of an entry.
+    Delivery,
+    /// For a replay of entries whose changes the nodes haven't recorded. Recording costs an entry nothing, so it has the
+    /// same result as on the nodes. A DELETE of all rows is therefore not recorded.
+    Watching,
+}
+
 struct Recorder {
     queue: Queue,
+    purpose: Purpose,
     /// Index of the entry that is being applied.
     index: u64,
     /// Time of that entry.
@@ -55,6 +67,7 @@ impl Capture {
         let now = queue.mark();
         let state = Recorder {
             queue,
+            purpose: Purpose::Delivery,
             index: 0,
             time_ms: 0,
             transaction: 0,
@@ -69,6 +82,11 @@ impl Capture {
 
     fn state(&self) -> MutexGuard<'_, Recorder> {
         self.0.lock()
+    }
+
+    /// Takes effect when the capture is attached the next time.
+    pub fn set_purpose(&self, purpose: Purpose) {
+        self.state().purpose = purpose;
     }
 
     /// Called before the entry at `index` is applied.
@@ -95,11 +113,14 @@ impl Capture {
         let context = capture.map_or(std::ptr::null(), |capture| Arc::as_ptr(&capture.0));
         let context = context.cast_mut().cast::<c_void>();
         let is_on = capture.is_some();
+        let is_watching = capture.is_some_and(|capture| capture.state().purpose == Purpose::Watching);
+        // If this fails for lack of memory, an entry near its limit on steps may fail in the replay alone.
+        let _ = rusqlite::set_switch(&connection.raw, Switch::ClearsUnreported, is_watching);
         // SAFETY: the connection is open. The caller keeps the state alive.
         unsafe {
             let db = connection.handle();
             ffi::sqlite3_preupdate_hook(db, is_on.then_some(before_change), context);
-            ffi::sqlite3_commit_hook(db, is_on.then_some(may_not_commit), context);
+            ffi::sqlite3_commit_hook(db, (is_on && !is_watching).then_some(may_not_commit), context);
             ffi::sqlite3_rollback_hook(db, is_on.then_some(rolled_back), context);
         }
     }
@@ -174,7 +195,7 @@ impl Recorder {
     fn record(&mut self, change: Change) -> bool {
         // Every node stores the change on disk until it is delivered, so it counts towards the entry's limit on disk
         // space.
-        if !growth::take(change.encoded_len() as u64) {
+        if self.purpose == Purpose::Delivery && !growth::take(change.encoded_len() as u64) {
             return false;
         }
         let pushed = self.queue.push(change);

@@ -200,11 +200,7 @@ impl Machine {
         }
         if let Some(delivered) = settings.delivered {
             self.applied.delivered = self.applied.delivered.max(delivered);
-            let removed = self
-                .capture
-                .as_ref()
-                .map_or(Ok(()), |capture| capture.queue(|queue| queue.remove_delivered(self.applied.delivered)));
-            removed.map_err(Fault::io("cannot remove changes that are delivered"))?;
+            self.remove_unneeded_changes()?;
         }
         if let Some(line) = settings.timeline {
             self.applied.timeline = line;

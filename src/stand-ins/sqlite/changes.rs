@@ -134,6 +134,8 @@ const CHANGES: &[(&str, &str)] = &[
         "  }else if( pExpr->op==TK_VARIABLE && (db->flags & SQLITE_EnableQPSG)==0 ){",
         "  }else if( pExpr->op==TK_VARIABLE && samplesParameters(db) ){",
     ),
+    // A replay that watches the changes of rows must take the same steps as the node, which had no preupdate hook.
+    ("   && db->xPreUpdateCallback==0\n", "   && mayClearTable(db)\n"),
     // SQLite skips the triggers of a read-only database. But readers compile writes to describe them, and an undo
     // compiles them to prove that they still work, so all connections need the same schema.
     ("sqlite3BtreeIsReadonly(db->aDb[iDb].pBt)?\"WHERE type<>'trigger'\":\"\");", "\"\");"),

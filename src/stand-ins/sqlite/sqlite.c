@@ -136,6 +136,7 @@ static int runErasurePragma(struct sqlite3*, int*);
 static int hasSpelledBlob(const struct Vdbe*);
 static int checkBlob(struct Vdbe*, const struct VdbeOp*, const struct sqlite3_value*);
 static int samplesParameters(struct sqlite3*);
+static int mayClearTable(struct sqlite3*);
 static int chooseRowid(struct Vdbe*, const struct VdbeOp*, struct VdbeCursor*, long long*);
 static int sparesChildren(struct sqlite3*);
 static void deleteRowsBeforeDrop(struct Parse*, struct SrcList*, struct Table*);

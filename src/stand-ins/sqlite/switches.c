@@ -15,6 +15,7 @@
 #define RQLITE_PRAGMA_SETS_ERASURE  256
 #define RQLITE_ERASES               512
 #define RQLITE_ERASES_FOR_CLUSTER   1024
+#define RQLITE_CLEARS_UNREPORTED    2048
 
 /* The name of the connection's client data whose value is the set of switches that are on. */
 #define RQLITE_SWITCHES "rqlite: switches"
@@ -117,4 +118,11 @@ static void clearReusedTrunk(BtShared *pBt, MemPage *pPage){
 */
 static int samplesParameters(sqlite3 *db){
   return switchesOf(db) & RQLITE_SAMPLES_PARAMETERS;
+}
+
+/*
+** Whether a DELETE of all rows may clear its table in one step. A preupdate hook then sees none of these rows.
+*/
+static int mayClearTable(sqlite3 *db){
+  return db->xPreUpdateCallback==0 || (switchesOf(db) & RQLITE_CLEARS_UNREPORTED);
 }

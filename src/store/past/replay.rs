@@ -8,7 +8,7 @@ use super::archive::{Archived, BaseBackup};
 use crate::Error;
 use rqlite_base::world::{Chaos, Lane, Look, World};
 use rqlite_db::authorizer::Role;
-
+use rqlite_db::changes::Change;
 use rqlite_db::connection::Connection;
 use rqlite_db::database::{Fault, Paths};
 use rqlite_db::digest::digest;
@@ -138,6 +138,21 @@ impl Replay {
             Ok(())
         });
         applied.await.map_err(Error::Replay)
+    }
+
+    /// Records how the further entries change rows.
+    pub(super) async fn watch_changes(&mut self) -> Result<(), Error> {
+        self.flush().await?;
+        self.lane.call(|machine| machine.as_mut().expect("opened before").watch_changes()).await.map_err(Error::Replay)
+    }
+
+    /// Takes the next of these changes. Returns none if all are taken.
+    pub(super) async fn watched_changes(&mut self) -> Result<Vec<Change>, Error> {
+        self.flush().await?;
+        self.lane
+            .call(|machine| machine.as_mut().expect("opened before").watched_changes())
+            .await
+            .map_err(Error::Replay)
     }
 
     /// Returns what another replay needs to go on from here, and the tables from which this one may have deleted rows.

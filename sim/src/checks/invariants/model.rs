@@ -55,6 +55,8 @@ struct Model<'a> {
     /// the state at an index. Their rowids follow each VACUUM.
     around: BTreeMap<OpId, [Lines; 2]>,
     at: BTreeMap<Index, Lines>,
+    /// The operations in `around` of which a later one has changed a row, even if that row is as they left it again.
+    disturbed: BTreeSet<OpId>,
 }
 
 impl<'a> Model<'a> {
@@ -70,7 +72,7 @@ impl<'a> Model<'a> {
         let restores = restores.collect();
         let around = BTreeMap::new();
         let at = BTreeMap::new();
-        Ok(Self { history, operations, scratch, database, replica, restores, around, at })
+        Ok(Self { history, operations, scratch, database, replica, restores, around, at, disturbed: BTreeSet::new() })
     }
 
     /// Applies all operations, and confirms the `claims` on the way. Returns the number of delivered changes.
@@ -96,6 +98,7 @@ impl<'a> Model<'a> {
                 self.replica = None;
             }
             self.apply(index)?;
+            self.note_disturbed()?;
             let mark = ops::mark(&self.database.connection)?;
             let found = marks.get(&index).copied().unwrap_or(mark);
             if found != mark {
@@ -103,6 +106,21 @@ impl<'a> Model<'a> {
             }
         }
         Ok(delivered.values().map(|events| events.len() as u64).sum())
+    }
+
+    fn note_disturbed(&mut self) -> Result<(), Failure> {
+        let mut present = None;
+        for (_, target) in &self.restores {
+            if let Target::Write(op, _) = target
+                && let Some([before, after]) = self.around.get(op).filter(|_| !self.disturbed.contains(op))
+            {
+                let now = if let Some(now) = &present { now } else { &*present.insert(self.lines()?) };
+                if undo::lacks_a_written_row([before, after, now]) {
+                    self.disturbed.insert(*op);
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Compares `claims` with the model's current state, which lasts until the index `next`. Returns the claims that
@@ -253,7 +271,10 @@ impl<'a> Model<'a> {
                 Target::Database(at) => self.at.get(at).map(|before| [before, now]),
             };
             let Some([before, after]) = states else { continue };
-            let check = |after| undo::check(target, [before, after, now, result], answer.map(|it| &it.results[0]));
+            // An undo may keep a row that was changed and changed back. It is then judged as if it hadn't answered.
+            let may_keep = matches!(target, Target::Write(write, _) if self.disturbed.contains(write));
+            let answer = answer.map(|it| &it.results[0]).filter(|answer| !may_keep || answer["complete"] == true);
+            let check = |after| undo::check(target, [before, after, now, result], answer);
             let as_planned = match target {
                 Target::Write(_, sent) => self.at.get(sent).map(|sent| undo::as_planned([before, after, sent, now])),
                 _ => None,

@@ -56,6 +56,12 @@ pub fn check(target: &Target, [before, after, now, result]: [&Lines; 4], answer:
     }
 }
 
+/// Whether a row that the write has inserted or updated isn't in the state `now` as the write has left it.
+pub fn lacks_a_written_row(states: [&Lines; 3]) -> bool {
+    let [before, after, now] = states.map(|lines| lines.only(&["row"]).visible());
+    after.iter().any(|(line, count)| count > before.count(&line) && count > now.count(&line))
+}
+
 /// Returns `after` as it looks to an undo that was planned in the state `sent`, in which its request began.
 ///
 /// A row that was already back in that state gives the plan nothing to do. If a concurrent write then changes the row

@@ -553,7 +553,7 @@ impl Replayed<'_> {
             return Err(gap(&format!("log entry {} is missing", self.last.index + 1)));
         }
         let time = entry.time().unwrap_or(self.last.time);
-        if !is_after(&entry, time, self.point) {
+        if !is_after(&entry, time, self.point) && !self.replay.ends_before(&entry) {
             if entry.command.as_ref().is_some_and(is_archived_as_base) {
                 return Err(RestoreError::damaged(timelines::missing_load(&self.timeline.directory, entry.index)));
             }

@@ -1,5 +1,7 @@
 //! GET /db/compare: previews what a restore or an undo would change.
 
+use std::sync::Arc;
+
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use futures::future::{OptionFuture, join};
@@ -15,7 +17,7 @@ use crate::requests::receive;
 use crate::responses::error::cause;
 use crate::responses::response;
 use rqlite_backup::archive::restore::RecoveryPoint;
-use rqlite_backup::time_travel::own_timeline;
+use rqlite_backup::time_travel::{CopySource, own_timeline};
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::phrases::BESIDE_ADVICE;
 use rqlite_base::world::disk::is_full;
@@ -119,7 +121,7 @@ pub(crate) async fn requested_step(call: &Call, params: &UndoParams) -> Result<(
     let (before, after) = join(open(before), OptionFuture::from(after.map(open))).await;
     let before = before?;
     let after = after.transpose()?;
-    let parameters = selection_parameters(selection) + &table_parameters(&tables);
+    let parameters = selection_parameters(selection.clone()) + &table_parameters(&tables);
     let description = match &writes {
         Some(writes) => format!("write={writes}{parameters}"),
         None => {
@@ -128,7 +130,12 @@ pub(crate) async fn requested_step(call: &Call, params: &UndoParams) -> Result<(
         }
     };
     let undone = writes.map(|writes| Undone::new(writes, &parameters));
-    Ok((UndoStep { before, after, tables, beside, undone, description }, understood))
+    let backups = call.api.backups();
+    let archive = match backups.as_ref().and_then(|backups| backups.archiver()) {
+        Some(archiver) => Some(Arc::new(CopySource::new(&call.api.world, call.store()?, Some(archiver))) as _),
+        None => None,
+    };
+    Ok((UndoStep { before, after, tables, beside, undone, selection, archive, description }, understood))
 }
 
 /// A state of the database that an undo compares.
@@ -200,7 +207,7 @@ async fn find_writes(call: &Call, text: &str, may_be_all: bool) -> Result<FoundW
     let moment_after = |index: u64, requests: usize, count: usize| {
         let entry = RecoveryPoint::Entry { timeline: timeline.into(), index: index - u64::from(requests == 0) };
         let part = (1..count).contains(&requests).then_some(PartOfEntry { index, requests });
-        Moment { at: time_travel::At::Point(entry), course: Course { part, narrowing: None } }
+        Moment { at: time_travel::At::Point(entry), course: Course { part, ..Course::default() } }
     };
     let before = moment_after(first.index, first.request - 1, first_count);
     let after = moment_after(last.index, last.request.min(last_count), last_count);

@@ -97,6 +97,8 @@ pub enum Switch {
     Erases = 512,
     /// The same, whatever the running request has asked for.
     ErasesForCluster = 1024,
+    /// A DELETE of all rows takes one step although a preupdate hook is set, which sees none of these rows.
+    ClearsUnreported = 2048,
 }
 
 /// Lets `create` define an added function (`src/stand-ins/sqlite/added.c`), unless an extension has defined it.

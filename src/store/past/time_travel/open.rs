@@ -50,8 +50,8 @@ impl TimeTravel {
     /// Opens a copy of the database as it is now. Only the leader can do this.
     pub async fn open_present(&self) -> Result<DatabaseCopy, Error> {
         let time = self.world.clock.now();
-        let (directory, file) = self.present().await?;
-        self.open_copy(directory, &file, self.name_file(Some(time)))
+        let present = self.present().await?;
+        self.open_copy(present.directory, &present.file, self.name_file(Some(time)))
     }
 
     /// Checks and opens a database file. `time` is the time of the state in the file, if known. `permit` is held until

@@ -23,6 +23,19 @@ use rqlite_raft::machine::Machine;
 /// How long opening the present state may wait for a quorum, and for an open load to end.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The database as it is now.
+pub(crate) struct Present {
+    pub file: DatabaseFile,
+    /// The directory that has the file.
+    pub directory: TemporaryDirectory,
+    /// The last entry that has changed the database.
+    pub changed: u64,
+}
+
+fn last_change(machine: &Machine) -> u64 {
+    machine.applied().last_change.map_or(0, |id| id.index)
+}
+
 impl TimeTravel {
     /// Whether the node keeps a recent past.
     pub fn has_recent_past(&self) -> bool {
@@ -47,7 +60,7 @@ impl TimeTravel {
     pub async fn restore_recent(
         &self,
         timeline: &str,
-        index: u64,
+        mut index: u64,
         course: &Course,
     ) -> Result<Option<DatabaseCopy>, Error> {
         if !self.consistency.is_ready() {
@@ -67,10 +80,14 @@ impl TimeTravel {
             None => (Replay::begin_empty(&self.world, directory.path()).await?, 0, UnixTime::EPOCH),
         };
         let mut replay = course.steer(&self.world, directory.path(), replay);
-        while next <= last {
+        'replay: while next <= last {
             let entries = self.log.recent_entries_from(next, last).await?;
             next = entries.last().ok_or(Error::EntryPurged(next))?.index + 1;
             for entry in entries {
+                if replay.ends_before(&entry) {
+                    index = entry.index - 1;
+                    break 'replay;
+                }
                 time = entry.time().unwrap_or(time);
                 replay.apply(entry).await?;
             }
@@ -81,24 +98,27 @@ impl TimeTravel {
         Ok(Some(DatabaseCopy { narrowed, ..copy }))
     }
 
-    /// Returns the database as it is now, and the directory that has its file. Only the leader can do this.
-    pub(crate) async fn present(&self) -> Result<(TemporaryDirectory, DatabaseFile), Error> {
+    /// Returns the database as it is now. Only the leader can do this.
+    pub(crate) async fn present(&self) -> Result<Present, Error> {
         let deadline = Instant::now() + TIMEOUT;
         self.consistency.read_index(TIMEOUT).await?;
         let past = self.past.clone();
-        let (_, image, _) = self.backups.pin_with(deadline, move |_: &Machine| past.image_before(u64::MAX)).await?;
-        self.layer_over(image.ok_or(Error::NotReady)?.0)
+        let open = move |machine: &Machine| (past.image_before(u64::MAX), last_change(machine));
+        let (_, (image, changed), _) = self.backups.pin_with(deadline, open).await?;
+        let (directory, file) = self.layer_over(image.ok_or(Error::NotReady)?.0)?;
+        Ok(Present { directory, file, changed })
     }
 
-    /// Returns the state that this node has applied last, and the directory that has its file. The caller should read
-    /// and drop it quickly, because checkpoints have to preserve its pages meanwhile.
-    pub(crate) async fn present_without_checkpoint(&self) -> Result<(TemporaryDirectory, DatabaseFile), Error> {
+    /// Returns the state that this node has applied last. The caller should read and drop it quickly, because
+    /// checkpoints have to preserve its pages meanwhile.
+    pub(crate) async fn present_without_checkpoint(&self) -> Result<Present, Error> {
         let past = self.past.clone();
-        let image = self
-            .backups
-            .machine
-            .call(move |machine| machine.present(past.image_before(u64::MAX).map(|(image, _)| image)));
-        self.layer_over(image.await.map_err(Error::database("opening the database as it is"))?)
+        let present = self.backups.machine.call(move |machine| {
+            (machine.present(past.image_before(u64::MAX).map(|(image, _)| image)), last_change(machine))
+        });
+        let (image, changed) = present.await;
+        let (directory, file) = self.layer_over(image.map_err(Error::database("opening the database as it is"))?)?;
+        Ok(Present { directory, file, changed })
     }
 
     fn layer_over(&self, image: Arc<dyn Image>) -> Result<(TemporaryDirectory, DatabaseFile), Error> {

@@ -4,6 +4,7 @@
 //! write lock and *settles* the plan: it works out the corrections, the *settlement*, that those other writes have made
 //! necessary. The plan and its settlement are applied as one log entry.
 
+mod later;
 mod planning;
 
 use std::io;
@@ -24,9 +25,12 @@ use crate::statements::write_lock::Hold;
 use crate::transfers::load::Loads;
 use crate::transfers::temporaries::Temporaries;
 use crate::transfers::upload::{Received, Uploads, measure};
+use later::LaterWrites;
+pub use later::{ArchivedPast, NextEntry};
 use planning::{Planned, Settlement, Settler, read_up_to};
 use rqlite_base::world::panics::contained;
 use rqlite_base::world::{Event, Lane, World, spawn};
+use rqlite_db::command::selection::Selection;
 use rqlite_db::command::undone::Undone;
 use rqlite_db::command::{self, Kind, LoadCommit, LoadContent, Outline};
 use rqlite_db::execute::Executed;
@@ -110,6 +114,10 @@ pub struct UndoStep {
     pub beside: Option<String>,
     /// The writes that the undo reverts. `None` if the client has named a recovery point instead.
     pub undone: Option<Undone>,
+    /// Which writes of their range it reverts.
+    pub selection: Selection,
+    /// Where the later writes are that the recent past lacks.
+    pub archive: Option<Arc<dyn ArchivedPast>>,
     /// How the undo is described in the list of writes (`/db/log`).
     pub description: String,
 }
@@ -179,7 +187,8 @@ impl Undo {
         step: &UndoStep,
         permit: impl Send + 'static,
     ) -> Result<Result<Report, undo::Error>, Error> {
-        Ok(self.plan(step, false, permit).await?.map(|planned| planned.report))
+        let mut later = self.later_writes(step);
+        Ok(Box::pin(self.plan(step, &mut later, false, permit)).await?.map(|planned| planned.report))
     }
 
     /// Undoes `step` with one entry, unless the report has a refusal or violates the client's `rule`. Once begun, the
@@ -229,14 +238,17 @@ impl Undo {
             true => &[Locking::ToSettle, Locking::ToSettle, Locking::Throughout],
             false => &[Locking::Never, Locking::Throughout],
         };
+        let mut later = self.later_writes(step);
         for locking in attempts {
             let hold = if *locking == Locking::Throughout { self.lock().await } else { None };
-            let planning = Box::pin(self.plan(step, *locking == Locking::ToSettle, permit.clone()));
+            let planning = Box::pin(self.plan(step, &mut later, *locking == Locking::ToSettle, permit.clone()));
             let (report, plan, settler) = match contained(planning).await?? {
                 Ok(Planned { report, plan: Some(plan), settler }) if rule.accepts(&report) => (report, plan, settler),
                 planned => return Ok(planned.map(|planned| UndoResult { index: None, report: planned.report })),
             };
-            if let Attempt::Ended(result) = self.write(step, rule, report, plan, settler, hold).await? {
+            if let Attempt::Ended(result) =
+                self.write(step, rule, report, plan, settler.map(|it| (it, &mut later)), hold).await?
+            {
                 return Ok(result);
             }
         }
@@ -255,17 +267,23 @@ impl Undo {
         rule: &Rule,
         mut report: Report,
         plan: TemporaryFile,
-        settler: Option<Settler>,
+        settler: Option<(Settler, &mut LaterWrites)>,
         mut hold: Option<Hold>,
     ) -> Result<Attempt, Error> {
         let path = plan.path().to_path_buf();
         let mut plan = Some(plan);
         let prepared = self.prepare(&mut plan).await?;
         let mut settlement = Bytes::new();
-        if let Some(settler) = settler {
-            hold = self.lock().await;
+        if let Some((settler, later)) = settler {
             let room = ENTRY_BYTES_MAX - if let Prepared::InEntry(plan) = &prepared { plan.len() as u64 } else { 0 };
-            let settled = contained(Box::pin(self.settle(settler, step, path, room))).await;
+            let settling = async {
+                if let Err(error) = self.catch_up(&settler, step, later).await? {
+                    return Ok(Err(error));
+                }
+                hold = self.lock().await;
+                self.settle(settler, step, later, path, room).await
+            };
+            let settled = contained(Box::pin(settling)).await;
             let ending = match settled.unwrap_or_else(|panicked| Err(panicked.into())) {
                 Ok(Ok(Settlement::Unchanged)) => None,
                 Ok(Ok(Settlement::Revised(revised, Some(bytes)))) if rule.accepts(&revised) => {

@@ -6,17 +6,22 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
+use super::later::{LaterWrites, OpenStates};
 use super::{Undo, UndoStep};
 use crate::Error;
-use crate::past::time_travel::Source;
-use rqlite_base::world::{Disk, Lane, Open, World};
-
 use crate::past::narrowing::SCRATCH_PART;
+use crate::past::time_travel::Source;
+use crate::past::time_travel::recent::Present;
+use rqlite_base::world::{Disk, Lane, Open, World};
 use rqlite_db::past::DatabaseFile;
 use rqlite_db::table_set::TableSet;
-use rqlite_db::temporary::{TemporaryDirectory, TemporaryFile};
-use rqlite_db::undo::{self, Deletions, Findings, Proved, Report, Settled, StateFiles, States, StopGuard};
+use rqlite_db::temporary::TemporaryFile;
+use rqlite_db::undo::{self, Deletions, Proved, Report, Settled, StateFiles, States, StopGuard};
 use rqlite_raft::types::proto::AppliedUndo;
+use rqlite_raft::undos::FORGOTTEN;
+
+/// Number of entries that may be replayed under the write lock, without an attempt to catch up first.
+const BACKLOG_MAX: u64 = 100;
 
 /// What planning has found.
 pub(super) struct Planned {
@@ -30,15 +35,9 @@ pub(super) struct Planned {
 /// Holds what is needed to settle one plan.
 pub(super) struct Settler {
     lane: Lane<Option<OpenStates>>,
+    /// Whether the plan relies on later writes not having rewritten its values.
+    watches: bool,
     _stop: StopGuard,
-}
-
-/// The fields are dropped in this order, so the files are closed before they are removed.
-struct OpenStates {
-    states: States,
-    findings: Findings,
-    _directory: TemporaryDirectory,
-    _permit: Box<dyn Send>,
 }
 
 /// Outcome of settling a plan under the write lock.
@@ -56,12 +55,12 @@ impl Undo {
     pub(super) async fn plan(
         &self,
         step: &UndoStep,
+        later: &mut LaterWrites,
         will_settle: bool,
         permit: impl Send + 'static,
     ) -> Result<Result<Planned, undo::Error>, Error> {
         self.executor.free_space.ensure_space_for_layer()?;
-        let (directory, now) = self.time_travel.present().await?;
-        let step = step.clone();
+        let Present { file: now, directory, changed } = self.time_travel.present().await?;
         let plan = self.temporaries.file("upload");
         let before = step.before.file.clone();
         let after = step.after.as_ref().map(|after| after.file.clone());
@@ -74,40 +73,56 @@ impl Undo {
             now,
             directory: directory.path().into(),
             room: self.executor.free_space.bytes().unwrap_or(u64::MAX) / SCRATCH_PART,
-            deletions: self.deletions(&step),
+            deletions: self.deletions(step),
         };
         let earlier = step.undone.as_ref().and_then(|it| self.log.observed.lock().undos.of(it).cloned());
         let stop = StopGuard::default();
         let handle = stop.handle();
-        let settler = Settler { lane: Lane::background(&*lanes, "compare", None), _stop: stop };
-        let planned = settler.lane.call(move |kept| {
-            let permit = permit;
-            let directory = directory;
-            let states = States::open(files, handle)?;
-            let proved = match &step.beside {
-                Some(name) => undo::restore_beside(&states, &step.tables[0], name),
-                None if step.is_whole() => undo::compare(&states).map(Proved::from),
-                None => undo::prove(&states, &step.tables),
-            };
-            let Proved { report, plan: path, findings } = states.explain(proved)?;
-            let report = step.before.with_kept(report);
+        let mut settler = Settler { lane: Lane::background(&*lanes, "compare", None), watches: false, _stop: stop };
+        let rewrites = later.file.clone();
+        let planning = async move {
+            let opening = settler.lane.call(move |open| {
+                let held = Box::new((directory, rewrites, permit));
+                let mut states = States::open(files, handle)?;
+                states.keep_rewrites_in(held.1.path())?;
+                *open = Some(OpenStates { states, findings: None, watched: Vec::new(), _held: held });
+                Ok::<_, undo::Error>(())
+            });
+            opening.await?;
+            let (mut report, mut path) = settler.prove(step).await?;
             if let Some(earlier) = earlier {
-                return Ok((repeated(report, path.is_some(), &earlier), None, false));
+                return Ok(Planned { report: repeated(report, path.is_some(), &earlier), plan: None, settler: None });
             }
-            let Some(path) = path else { return Ok((report, None, false)) };
-            disk.rename(&path, plan.path())?;
-            if will_settle {
-                *kept = findings.map(|findings| OpenStates {
-                    states,
-                    findings,
-                    _directory: directory,
-                    _permit: Box::new(permit),
-                });
+            if settler.watches
+                && self.replay_later(step, later, &settler.lane, changed, step.archive.as_deref()).await?
+            {
+                (report, path) = settler.prove(step).await?;
             }
-            Ok((report, Some(plan), kept.is_some()))
-        });
-        let planned = planned.await;
-        Ok(planned.map(|(report, plan, is_kept)| Planned { report, plan, settler: is_kept.then_some(settler) }))
+            let Some(path) = path else { return Ok(Planned { report, plan: None, settler: None }) };
+            let keeping = settler.lane.call(move |open| {
+                disk.rename(&path, plan.path())?;
+                open.take_if(|open| !will_settle || open.findings.is_none());
+                Ok::<_, undo::Error>((plan, open.is_some()))
+            });
+            let (plan, is_kept) = keeping.await?;
+            Ok(Planned { report, plan: Some(plan), settler: is_kept.then_some(settler) })
+        };
+        Ok(planning.await)
+    }
+
+    /// Replays what was written during the planning, so that little is left to replay under the write lock.
+    pub(super) async fn catch_up(
+        &self,
+        settler: &Settler,
+        step: &UndoStep,
+        later: &mut LaterWrites,
+    ) -> Result<Result<(), undo::Error>, Error> {
+        if !settler.watches || later.has_reached(self.log.applied_end().next.saturating_sub(BACKLOG_MAX)) {
+            return Ok(Ok(()));
+        }
+        // This makes a checkpoint, with which the next replay can begin.
+        let changed = self.time_travel.present().await?.changed;
+        Ok(self.replay_later(step, later, &settler.lane, changed, step.archive.as_deref()).await.map(drop))
     }
 
     /// Settles the plan in the file `plan`. The caller holds the write lock. `bytes_max` is the room that is left in
@@ -116,17 +131,23 @@ impl Undo {
         &self,
         settler: Settler,
         step: &UndoStep,
+        later: &mut LaterWrites,
         plan: PathBuf,
         bytes_max: u64,
     ) -> Result<Result<Settlement, undo::Error>, Error> {
-        let (directory, latest) = self.time_travel.present_without_checkpoint().await?;
+        let Present { file: latest, directory, changed } = self.time_travel.present_without_checkpoint().await?;
+        // Other writes mustn't wait for the object store.
+        if settler.watches && self.replay_later(step, later, &settler.lane, changed, None).await.is_err() {
+            return Ok(Ok(Settlement::Outdated));
+        }
         let deletions = self.deletions(step);
         let before = step.before.clone();
         let disk = self.world.disk.clone();
         let settling = settler.lane.call(move |kept| {
             let _directory = directory;
             let mut open = kept.take().expect("a settler has open states");
-            let settled = undo::settle(&mut open.states, open.findings, &plan, latest, deletions);
+            let findings = open.findings.take().expect("a settler has findings");
+            let settled = undo::settle(&mut open.states, findings, &plan, latest, deletions);
             Ok(match open.states.explain(settled)? {
                 Settled::Unchanged => Settlement::Unchanged,
                 Settled::Outdated => Settlement::Outdated,
@@ -164,6 +185,28 @@ impl Undo {
     }
 }
 
+impl Settler {
+    /// Makes the plan and proves it. Returns its report, and its file if there is something to do.
+    async fn prove(&mut self, step: &UndoStep) -> Result<(Report, Option<PathBuf>), undo::Error> {
+        let step = step.clone();
+        let proving = self.lane.call(move |open| {
+            let OpenStates { states, findings, watched, .. } = open.as_mut().expect("the states are open");
+            let proved = match &step.beside {
+                Some(name) => undo::restore_beside(states, &step.tables[0], name),
+                None if step.is_whole() => undo::compare(states).map(Proved::from),
+                None => undo::prove(states, &step.tables),
+            };
+            let Proved { report, plan, findings: found } = states.explain(proved)?;
+            *watched = found.as_ref().map(|found| found.watched_tables(states)).transpose()?.unwrap_or_default();
+            *findings = found;
+            Ok::<_, undo::Error>((step.before.with_kept(report), plan, !watched.is_empty()))
+        });
+        let (report, plan, watches) = proving.await?;
+        self.watches = watches;
+        Ok((report, plan))
+    }
+}
+
 impl Drop for Settler {
     fn drop(&mut self) {
         // Close and remove the files on the lane, because that takes time for large files.
@@ -175,6 +218,9 @@ impl Drop for Settler {
 /// `would_change` may be one that the earlier undo has restored, and that somebody has written again on purpose.
 fn repeated(report: Report, would_change: bool, AppliedUndo { index, is_complete, .. }: &AppliedUndo) -> Report {
     let why = match (is_complete, would_change) {
+        _ if *index == FORGOTTEN => "it may have been undone already: writes around it were, so many undos ago \
+             that the cluster no longer knows which"
+            .into(),
         (true, false) => return Report::default(),
         (true, true) => {
             format!("write {index} has undone this write already, and others have written to its rows since")
