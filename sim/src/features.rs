@@ -43,7 +43,7 @@ const APART: &[(&str, &str)] = &[
     // A node drops undelivered changes when its disk is nearly full, so the delivered changes couldn't be compared with
     // the database.
     ("CDC", "full disks"),
-    // The older version can't take over a data directory of rqlite.
+    // A run that begins with the older version doesn't begin with a takeover.
     ("takeover", "upgrade"),
     // A standby stands still while two clusters write. `sim/tests/it/standby.rs` has that case.
     ("shared store", "standby"),

@@ -26,7 +26,7 @@ pub(crate) use standing::Standing;
 /// See the module documentation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Manifest {
-    /// The location where the manifest was written. Only release 0.4.0 reads it.
+    /// The location where the manifest was written. Empty while it exists only in memory.
     pub location: String,
     /// The timelines that are or have been current are in the order in which they became current.
     #[serde(rename = "lines")]

@@ -5,11 +5,15 @@
 /// The highest format version that this program knows.
 pub const LATEST: u32 = RELEASES.len() as u32;
 
+/// The format version of the previous release, and the oldest that this program writes. A node that doesn't know it is
+/// refused, and a cluster with a lower version is raised to it before it takes a write. Older data is only read.
+pub const OLDEST: u32 = 9;
+
 /// The format version that is assumed for data without a version.
 pub const FIRST: u32 = 1;
 
 /// The first release that knows each format version, from [`FIRST`] on.
-const RELEASES: [&str; 9] = ["0.1.0", "0.2.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.3.0", "0.4.0", "0.5.0"];
+const RELEASES: [&str; 10] = ["0.1.0", "0.2.0", "0.2.0", "0.3.0", "0.3.0", "0.3.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0"];
 
 /// Returns the format version for the value in a message or file. The value 0 means that none was written, and becomes
 /// [`FIRST`].
@@ -43,7 +47,7 @@ mod tests {
     fn each_format_version_has_a_release() {
         assert_eq!(release(0), "0.1.0");
         assert_eq!(release(FIRST), "0.1.0");
-        let (released, new) = RELEASES.split_at(9);
+        let (released, new) = RELEASES.split_at(OLDEST as usize);
         assert_eq!(released.last(), Some(&"0.5.0"));
         let upcoming = env!("CARGO_PKG_VERSION");
         assert!(new.iter().all(|release| *release == upcoming), "a new format version belongs to the upcoming release");

@@ -50,9 +50,7 @@ async fn is_confirmed_member(store: &Store, client: &Client) -> bool {
         return true;
     }
     let Ok(described) = client.describe(&leader.node.raft_addr, PROBE_TIMEOUT).await else { return false };
-    // Older releases don't list their members, so their calls are all the evidence that there is.
-    let is_listed = described.members.is_empty() || described.members.iter().any(|id| id == store.id());
-    is_listed && !described.is_membership_unconfirmed
+    described.members.iter().any(|id| id == store.id()) && !described.is_membership_unconfirmed
 }
 
 /// Waits until this node doesn't lead, for `limit` at most.

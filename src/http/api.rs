@@ -191,7 +191,7 @@ pub(crate) struct Checked {
     pub uri: Uri,
     pub query: QueryString,
     pub headers: HeaderMap,
-    /// Address of the client; `None` if a node of an older version forwarded the request.
+    /// Address of the client; `None` if it isn't known.
     pub from: Option<IpAddr>,
     /// The user name and the password that the client has sent.
     pub credentials: Option<Credentials>,

@@ -245,7 +245,7 @@ impl Work {
             }
             _ => Results::Whole(runner.tasks(tasks).await),
         };
-        let Runner { results: ledger, is_logged, is_outcome_known, lacks_leader, may_have_written, .. } = runner;
+        let Runner { results: ledger, is_outcome_known, lacks_leader, may_have_written, .. } = runner;
         // Nothing has been written, and the baton describes the whole stream. The request can therefore be retried from
         // its start on another leader.
         if is_portable && lacks_leader && !may_have_written {
@@ -262,10 +262,8 @@ impl Work {
             }
             stream.baton.random = u128::from_le_bytes(random);
             stream.baton.from = store.log().applied_end().next;
-            let is_kept = stream.must_be_kept();
-            let old = if is_logged { None } else { stream.baton.to_old_text(is_kept) };
-            let text = old.unwrap_or_else(|| stream.baton.to_string());
-            if is_kept {
+            let text = stream.baton.to_string();
+            if stream.must_be_kept() {
                 call.api.streams.keep(stream);
             }
             text

@@ -151,8 +151,9 @@ impl Client {
     /// `run`.
     pub async fn is_in_use(&self, id: &str, run: &str, address: &str) -> bool {
         let ours = self.shared.identity.hello();
-        let is_duplicate =
-            |theirs: Hello| theirs.node_id == id && theirs.run != run && identity::check(&ours, &theirs).is_ok();
+        let is_duplicate = |theirs: Hello| {
+            theirs.node_id == id && theirs.run != run && identity::check_cluster(&ours, &theirs).is_ok()
+        };
         self.probe(address).await.is_some_and(is_duplicate)
     }
 
@@ -197,6 +198,7 @@ impl Client {
         let (handshake, theirs) = exchanged.map_err(|error| match error {
             Error::Broken(source) => dial(address, source),
             rqlite @ Error::Rqlite { .. } => self.shared.peers.met_rqlite(address, rqlite),
+            refused @ Error::Refused { .. } => refused,
             other => Error::Refused { address: address.into(), reason: other.to_string() },
         })?;
         if theirs.takeover.is_some() {
@@ -205,10 +207,13 @@ impl Client {
         if !theirs.in_use_at.is_empty() {
             return Err(Error::InUse { id: ours.node_id, address: theirs.in_use_at });
         }
-        let refusal = Some(theirs.refusal.clone()).filter(|refusal| !refusal.is_empty());
-        if let Err(reason) = refusal.map_or_else(|| identity::check(&ours, &theirs), Err) {
-            return Err(Error::Refused { address: address.into(), reason });
+        let refused = |reason| Error::Refused { address: address.into(), reason };
+        // A node that is too old refuses the connection itself, but can't say how the upgrade goes on.
+        identity::check_format_version(&ours, &theirs).map_err(refused)?;
+        if !theirs.refusal.is_empty() {
+            return Err(refused(theirs.refusal));
         }
+        identity::check(&ours, &theirs).map_err(refused)?;
         if self.shared.identity.is_claimed_by(&theirs) {
             return Err(Error::InUse { id: ours.node_id, address: theirs.raft_addr });
         }

@@ -2,20 +2,17 @@
 //! must not harm rqlite.
 //!
 //! rqlite accepts 1 and 2 as the first byte, and closes the connection after any other byte. After a 2, rqlite reads a
-//! length of eight bytes, and allocates that much memory before it checks a password. Earlier releases of this server
-//! accept only the same two first bytes, but rqlite would misread the hello that follows as a huge length. A node
-//! therefore sends only the following greetings. The table shows how each kind of server reacts:
+//! length of eight bytes, and allocates that much memory before it checks a password. It would misread a hello as a huge
+//! length. A node therefore sends only the following greetings. The table shows how each kind of server reacts:
 //!
-//! | | rqlite | an earlier release | this release |
+//! | | rqlite | this server up to 0.2.0 | this server |
 //! |---|---|---|---|
 //! | `a1` or `a2`, and a hello | closes | closes | answers |
 //! | `02` and an empty hello, which has four bytes | waits | answers | answers |
 //! | [`RQLITE_PROBE`] | answers | closes | closes |
-//! | `01` or `02`, and a hello | never gets it | answers | answers |
 //!
 //! A node begins with the first greeting. If the connection is closed, the second and third greetings identify the
-//! server. The fourth greeting, which would harm rqlite, goes only to an address at which an earlier release has just
-//! answered the second.
+//! server, so that the operator learns what runs there.
 //!
 //! Source: `docs/reference/server.md`.
 
@@ -30,7 +27,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
 use super::connection::Handshake;
-use super::{Error, Hello, Purpose};
+use super::{Error, Hello, Purpose, identity};
 use rqlite_base::world::{Listener, Net, Stream};
 
 /// Added to the number of a [`Purpose`] to get a first byte that rqlite rejects.
@@ -70,7 +67,7 @@ pub(crate) fn purpose_of(byte: u8) -> Option<Purpose> {
 
 /// Connects to `address`, and exchanges hellos. Has no timeout of its own.
 ///
-/// Errors: [`Error::Rqlite`] if rqlite runs at `address`.
+/// Errors: [`Error::Rqlite`] if rqlite runs at `address`; [`Error::Refused`] if the node is too old for the greeting.
 pub(crate) async fn greet(
     net: &dyn Net,
     address: &str,
@@ -81,9 +78,10 @@ pub(crate) async fn greet(
     match exchange(stream, purpose as u8 + SAFE, ours).await {
         Err(Error::Broken(closed)) => match identify(net, address).await {
             Some(Found::Rqlite) => Err(Error::Rqlite { address: address.into() }),
-            Some(Found::Node(theirs)) if !theirs.greets_safely => {
-                exchange(net.connect(address).await?, purpose as u8, ours).await
-            }
+            Some(Found::Node(theirs)) if !theirs.greets_safely => match identity::check_format_version(ours, &theirs) {
+                Err(reason) => Err(Error::Refused { address: address.into(), reason }),
+                Ok(()) => Err(Error::Broken(closed)),
+            },
             _ => Err(Error::Broken(closed)),
         },
         exchanged => exchanged,

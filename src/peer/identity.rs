@@ -1,8 +1,8 @@
 //! Who a node is, and whether two nodes may talk to each other.
 //!
-//! A node is refused in the handshake if it has the wrong data directory, belongs to another cluster, or has data from
-//! before a recovery or boot. Raft therefore never sees that node's votes, entries and snapshots
-//! (`docs/design/hazards.md#h12`, `docs/design/hazards.md#h19`).
+//! A node is refused in the handshake if it runs too old a release, has the wrong data directory, belongs to another
+//! cluster, or has data from before a recovery or boot. Raft therefore never sees that node's votes, entries and
+//! snapshots (`docs/design/hazards.md#h12`, `docs/design/hazards.md#h19`).
 //!
 //! Only one process at a time may use a node id. Each process draws a random id, its *run*. For every other node, a
 //! node remembers the run that it last heard from, and that run's address. If another run appears at another address,
@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 use super::Error;
 use super::proto::Hello;
-use rqlite_base::format_version::{self, LATEST};
+use rqlite_base::format_version::{self, LATEST, OLDEST};
 
 /// The cluster that this node's data belongs to. The values are copied from the replicated state, and are updated when
 /// that state changes.
@@ -81,8 +81,10 @@ impl Identity {
     /// Returns this node's current hello.
     pub fn hello(&self) -> Hello {
         let ClusterInfo { cluster_id, incarnation, skipped, format_version: level } = self.cluster.get();
-        let cluster_level = format_version::named(level);
-        let cluster_release = format_version::release(level).into();
+        // A cluster with a lower version is about to be raised. Announcing that now makes a node that is too old refuse
+        // this one too, and tell its operator why.
+        let cluster_level = level.max(OLDEST);
+        let cluster_release = format_version::release(cluster_level).into();
         Hello {
             cluster_id,
             incarnation,
@@ -184,14 +186,16 @@ pub fn is_new(hello: &Hello) -> bool {
 
 /// Checks whether this node (`ours`) may talk to another node (`theirs`). The error is the reason for a refusal, as a
 /// message for the log.
-///
-/// A node that was never part of a cluster may talk to any other node. Otherwise both nodes must belong to the same
-/// cluster, have the same incarnation, and skip the same log entries. A boot or a recovery begins a new *incarnation*
-/// of the cluster, because data from before and after that event must not be mixed. In all cases, each node must know
-/// the format version of the other node's cluster.
 pub(crate) fn check(ours: &Hello, theirs: &Hello) -> Result<(), String> {
     check_format_version(ours, theirs)?;
     check_format_version(theirs, ours)?;
+    check_cluster(ours, theirs)
+}
+
+/// Fails unless both nodes belong to the same cluster, have the same incarnation, and skip the same log entries. A boot
+/// or a recovery begins a new *incarnation* of the cluster, because data from before and after that event must not be
+/// mixed. A node that was never part of a cluster may talk to any other node.
+pub(crate) fn check_cluster(ours: &Hello, theirs: &Hello) -> Result<(), String> {
     if is_new(ours) || is_new(theirs) {
         return Ok(());
     }
@@ -224,15 +228,21 @@ pub(crate) fn check(ours: &Hello, theirs: &Hello) -> Result<(), String> {
 }
 
 /// Fails if `node` is too old for the cluster that `member` belongs to.
-fn check_format_version(member: &Hello, node: &Hello) -> Result<(), String> {
+pub(crate) fn check_format_version(member: &Hello, node: &Hello) -> Result<(), String> {
     // A probe has no node id.
     if node.node_id.is_empty() || member.cluster_level <= format_version::named(node.format_version) {
         return Ok(());
     }
-    Err(format!(
-        "node {} runs a version of rqlited that is too old for this cluster, which needs version {} or later",
-        node.node_id, member.cluster_release
-    ))
+    let (id, release) = (&node.node_id, &member.cluster_release);
+    let mut reason = format!(
+        "node {id} runs a version of rqlited that is too old for this cluster, which needs version {release} or later"
+    );
+    if member.cluster_level == OLDEST {
+        reason += &format!(
+            ": upgrade all nodes to {release} first, or stop all nodes at once and start them with the new version"
+        );
+    }
+    Err(reason)
 }
 
 #[cfg(test)]
@@ -284,15 +294,31 @@ mod tests {
 
     #[test]
     fn a_node_that_is_too_old_learns_which_version_it_needs() {
-        let member = Hello { format_version: 3, cluster_level: 3, cluster_release: "0.3.0".into(), ..hello("a", "") };
-        assert_eq!(check(&member, &Hello { format_version: 3, ..hello("", "") }), Ok(()));
-        for old in [hello("a", ""), hello("", "")] {
-            let refusal = check(&member, &Hello { format_version: 2, ..old.clone() }).unwrap_err();
-            assert_eq!(check(&old, &member), Err(refusal.clone()));
-            let want = "node n2 runs a version of rqlited that is too old for this cluster, which needs version 0.3.0 or later";
-            assert_eq!(refusal, want);
+        // The cluster's version may be below the oldest that this program writes, until a leader has raised it.
+        for level in [0, OLDEST - 1, OLDEST] {
+            assert_eq!(check_node(level, OLDEST), Ok(()));
+            for known in [0, OLDEST - 1] {
+                let want = "node n2 runs a version of rqlited that is too old for this cluster, which needs version 0.5.0 or \
+                            later: upgrade all nodes to 0.5.0 first, or stop all nodes at once and start them with the new version";
+                assert_eq!(check_node(level, known).unwrap_err(), want);
+            }
         }
-        assert_eq!(check(&member, &Hello::default()), Ok(()));
+        assert_eq!(check_node(LATEST, LATEST), Ok(()));
+        let want =
+            "node n2 runs a version of rqlited that is too old for this cluster, which needs version 0.6.0 or later";
+        assert_eq!(check_node(LATEST, OLDEST).unwrap_err(), want);
+
+        /// Checks a node that knows the format versions up to `known` against a member of a cluster at `level`.
+        #[track_caller]
+        fn check_node(level: u32, known: u32) -> Result<(), String> {
+            let cluster = Arc::<Cluster>::default();
+            cluster.raise_format_version(level);
+            let member = Identity::new(Hello { format_version: LATEST, ..hello("", "") }, cluster).hello();
+            assert_eq!(check(&member, &Hello::default()), Ok(()), "a probe is never refused");
+            let node = Hello { format_version: known, ..hello("", "") };
+            assert_eq!(check(&node, &member), check(&member, &node));
+            check(&member, &node)
+        }
     }
 
     #[test]

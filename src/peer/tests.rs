@@ -15,6 +15,7 @@ use tokio::sync::mpsc;
 use super::identity::ClusterInfo;
 use super::server::{Server, Service, serve};
 use super::*;
+use rqlite_base::format_version::{LATEST, OLDEST};
 use rqlite_base::world::net::BoxFuture;
 use rqlite_base::world::{Listener, Net, Stream, runtime, spawn};
 
@@ -40,7 +41,8 @@ impl Wires {
         let run = run.into();
         let raft_addr = raft_addr.into();
         let http_addr = format!("{node_id}:4001");
-        let identity = Identity::new(Hello { node_id, http_addr, run, raft_addr, ..Hello::default() }, cluster);
+        let hello = Hello { node_id, http_addr, run, raft_addr, format_version: LATEST, ..Hello::default() };
+        let identity = Identity::new(hello, cluster);
         Client::new(Arc::new(self.clone()), Arc::new(identity), Arc::default(), 5 * SECOND)
     }
 
@@ -404,21 +406,41 @@ fn rqlite_is_recognised_and_gets_no_length_but_that_of_its_own_probe() {
 }
 
 #[test]
-fn an_earlier_release_gets_the_first_byte_that_it_knows() {
-    run(async {
-        let wires = Wires::default();
-        let mut listener = wires.listen(ADDRESS).await.unwrap();
-        spawn(async move {
-            while let Ok((mut stream, _)) = listener.accept().await {
-                let Ok(first @ (1 | 2)) = stream.read_u8().await else { continue };
-                let mut handshake = connection::Handshake::new(stream);
-                let Ok(theirs) = handshake.receive().await else { continue };
-                let ours =
-                    Hello { node_id: "n2".into(), version: format!("{first} {}", theirs.node_id), ..Hello::default() };
-                handshake.send(&ours).await.unwrap();
-            }
+fn a_node_that_is_too_old_is_refused_when_it_is_called() {
+    // The first releases close the connection after any first byte but 1 and 2.
+    for (greets_safely, format_version) in [(false, 0), (true, OLDEST - 1)] {
+        run(async move {
+            let wires = Wires::default();
+            let mut listener = wires.listen(ADDRESS).await.unwrap();
+            spawn(async move {
+                while let Ok((mut stream, _)) = listener.accept().await {
+                    if !stream.read_u8().await.is_ok_and(|first| greets_safely || first <= 2) {
+                        continue;
+                    }
+                    let mut handshake = connection::Handshake::new(stream);
+                    if handshake.receive().await.is_ok() {
+                        let ours = Hello { node_id: "n2".into(), greets_safely, format_version, ..Hello::default() };
+                        handshake.send(&ours).await.unwrap();
+                    }
+                }
+            });
+            let client = wires.client("n1", "a", "", "n1:4002");
+            let refused = client.open(Purpose::Raft, ADDRESS, SECOND).await.map(drop).unwrap_err().to_string();
+            assert!(refused.starts_with("n2:4002: node n2 runs") && refused.contains("stop all nodes"), "{refused}");
+            assert_eq!(client.peers().get("n2"), None);
         });
-        let connection = wires.client("n1", "a", "", "n1:4002").open(Purpose::Raft, ADDRESS, SECOND).await.unwrap();
-        assert_eq!(connection.peer.version, "1 n1");
+    }
+}
+
+#[test]
+fn a_node_that_is_too_old_is_refused_when_it_calls() {
+    run(async {
+        let fixture = Fixture::new("a").await;
+        let mut stream = fixture.wires.connect(ADDRESS).await.unwrap();
+        stream.write_all(&[Purpose::Cluster as u8]).await.unwrap();
+        let mut handshake = connection::Handshake::new(stream);
+        handshake.send(&Hello { node_id: "n3".into(), format_version: OLDEST - 1, ..Hello::default() }).await.unwrap();
+        let refusal = handshake.receive().await.unwrap().refusal;
+        assert!(refusal.starts_with("refused: node n3 runs") && refusal.contains("stop all nodes"), "{refusal}");
     });
 }

@@ -25,7 +25,7 @@ mod replacement;
 mod request_file;
 mod standby;
 mod steps;
-pub mod transaction;
+mod transaction;
 
 #[cfg(test)]
 mod fixture;

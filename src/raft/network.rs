@@ -177,12 +177,7 @@ impl Leases {
     }
 
     fn record(&self, node: &NodeId, lease_ms: Option<u64>) {
-        let mut leases = self.0.lock();
-        match lease_ms {
-            Some(ms) => drop(leases.insert(node.clone(), Duration::from_millis(ms))),
-            // An older release doesn't announce its lease.
-            None => drop(leases.remove(node)),
-        }
+        self.0.lock().extend(lease_ms.map(|ms| (node.clone(), Duration::from_millis(ms))));
     }
 }
 

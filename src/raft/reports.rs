@@ -34,11 +34,11 @@ pub struct Report {
     pub is_damaged: bool,
     /// The longest of the node's last fsyncs, including one that is still running.
     pub sync_time: Duration,
-    /// Index of the last entry that the node has applied. Older releases don't report it.
-    pub applied: Option<u64>,
+    /// Index of the last entry that the node has applied.
+    pub applied: u64,
     /// Ids of the voters to which the node can't open a connection.
     pub unreachable: Vec<String>,
-    /// How long the node needs to call a quorum on new connections. Older releases don't report it.
+    /// How long the node needs to call a quorum on new connections. `None` if no quorum has answered.
     pub quorum_call: Option<Duration>,
 }
 
@@ -53,7 +53,7 @@ impl Report {
             digest,
             is_damaged,
             sync_time: Duration::from_millis(sync_ms),
-            applied,
+            applied: applied.unwrap_or(0),
             unreachable,
             quorum_call: answer.quorum_call_ms.map(Duration::from_millis),
         }

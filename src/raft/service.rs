@@ -159,7 +159,6 @@ impl RaftService {
                 answer.is_waiting = !self.observed.lock().database.is_current();
                 answer.is_damaged = self.damage.is_damaged();
                 if !matches!(answer.refusal, Some(proto::append_answer::Refusal::HigherVote(_))) {
-                    // An older release sends no findings.
                     self.attestation().receive_findings(findings.unwrap_or_default());
                     answer.digest = self.attestation().wanted().map(Into::into);
                     self.raft.contact.heard(arrived, commit_index);

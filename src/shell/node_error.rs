@@ -2,13 +2,9 @@
 //!
 //! rqlite's HTTP API has no error codes, so the message is the only way to tell one error from another. This module is
 //! the only part of the shell that looks at the wording of a message; the rest branches on [`NodeError`] and
-//! [`Advice`]. The phrases are shared with the server ([`phrases`]), except for those that come from SQLite or from an
-//! older release.
+//! [`Advice`]. The phrases are shared with the server ([`phrases`]), except for those that come from SQLite.
 
 use rqlite_base::phrases;
-
-/// The error of releases up to 0.3.0 for a transaction that changes more than 64 MiB.
-const TOO_LARGE: &str = "the transaction changes too much at once";
 
 /// The errors that the shell handles or explains in a way of their own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,8 +17,6 @@ pub(crate) enum NodeError {
     WritableSchema,
     /// A statement that writes was sent as a query.
     WriteInQuery,
-    /// An older node can't keep a transaction of this size open, but still runs it as a single request.
-    TooLargeForOlderNode,
     Syntax,
     Other,
 }
@@ -35,7 +29,6 @@ impl NodeError {
             _ if message.starts_with(phrases::DIAL_FAILED) => Self::NoLeader,
             _ if message.contains(phrases::WRITE_IN_QUERY) => Self::WriteInQuery,
             _ if message.contains(&format!("writable_schema {}", phrases::PRAGMA_REFUSED)) => Self::WritableSchema,
-            _ if message.contains(TOO_LARGE) => Self::TooLargeForOlderNode,
             _ if message.contains("syntax error") => Self::Syntax,
             _ => Self::Other,
         }

@@ -67,9 +67,6 @@ pub enum Error {
     /// A transaction has exceeded a limit, and a retry would exceed it again. Nothing was written.
     #[error("the transaction has ended, and {nothing}: {0}", nothing = phrases::NOTHING_WRITTEN)]
     TransactionTooLarge(rqlite_db::SqlError),
-    /// A member of the cluster runs a release that doesn't support transactions.
-    #[error("transactions need rqlited 0.2.0 or later on all nodes")]
-    TransactionsNotReady,
     /// Writes are refused before the disk is completely full, so that the node still has room for its own necessary
     /// writes.
     #[error("insufficient disk space")]
@@ -120,8 +117,6 @@ pub enum Error {
          with the -extensions-path of the cluster"
     )]
     OtherExtensions { ours: String, theirs: String },
-    #[error("nodes can be compared only once all of them run rqlited {0} or later")]
-    AttestationNotReady(&'static str),
     /// The database could not be opened for reading.
     #[error("{0}")]
     Sql(#[from] rqlite_db::SqlError),

@@ -107,7 +107,7 @@ impl<'a> Search<'a> {
             }
             let state = match theirs.takeover {
                 Some(takeover) => Seen::Waiting(ballot(takeover)),
-                // The node has joined with an empty directory, or runs an older release.
+                // The node has joined with an empty directory.
                 None if theirs.takeover_incarnation.is_empty() => Seen::Running(theirs.incarnation),
                 None => Seen::Running(theirs.takeover_incarnation),
             };

@@ -232,8 +232,6 @@ fn a_vacuum_lets_other_writes_through() {
     );
     node.execute("DELETE FROM t WHERE id % 3 > 0");
     let compared = || node.post("/attest", "");
-    // A VACUUM runs in parts only at a format version at which all nodes support that.
-    eventually("the cluster has the newest level", || compared().status == 200);
     let pages = |node: &Node, pragma: &str| {
         get(node, &format!("/db/query?q=PRAGMA%20{pragma}")).json()["results"][0]["values"][0][0].clone()
     };

@@ -186,10 +186,6 @@ fn tables_are_read_and_imported_through_any_node() {
     let columns = "columns=%5B%5B%22zip%22,%22INTEGER%22,0,0%5D%5D";
     let answer = node.post(&format!("/console/table?{columns}"), "zip\n20095\n01067\n");
     assert!(answer.status == 400 && answer.text().starts_with("line 3: column zip has '01067'"), "{}", answer.text());
-    let answer = node.post("/console/table?texts=%5B%22zip%22%5D", "id,zip\n1,1.50\n").json();
-    assert_eq!(answer["rows"], serde_json::json!([[1, "1.50"]]));
-    let answer = node.post("/console/table?texts=%5B%22%22,%22zip%22%5D", "id,zip\n1,1.50\n").json();
-    assert_eq!(answer["rows"].to_string(), r#"[[1,"1.50"]]"#);
 
     // All rows are written, or none.
     node.execute("CREATE UNIQUE INDEX crew_id ON crew(id)");

@@ -56,7 +56,7 @@ fn a_refused_request_changes_nothing_and_names_the_nearest_parameter() {
         ("/v3/pipeline?level=", &pipeline, "level is empty"),
         ("/console/table?Table=t", "a\n1", "unknown parameter \"Table\"; did you mean table? "),
         ("/console/table?table=", "a\n1", "table is empty"),
-        ("/console/table?table=t&texts=a", "a\n1", "texts must be a JSON array"),
+        ("/console/table?table=t&columns=a", "a\n1", "columns must be a JSON array"),
         ("/db/open?bakup=latest", "", "unknown parameter \"bakup\"; did you mean backup? "),
         ("/db/open?backup=latest&encoding=utf-8", "", "backup and encoding exclude each other"),
         ("/db/restore?ta=x/1", "", "unknown parameter \"ta\"; did you mean at? "),

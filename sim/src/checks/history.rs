@@ -301,7 +301,7 @@ impl History {
     pub fn append(&mut self, node: &str, entry: Appended, command: &[u8]) {
         let term = self.terms.entry(node.into()).or_default();
         *term = entry.term.max(*term);
-        self.members.append(node, (entry.index, entry.term), command);
+        self.members.of(node).has_entries = true;
         let result = invariants::logs::check(node, entry, &mut self.entries);
         let result = result.and_then(|()| self.proposals.append((entry.index, entry.term), command));
         self.record_check(result);

@@ -127,11 +127,11 @@ impl Caller<'_> {
 
     /// Sends a whole transaction in one request, and resends that request while the outcome is unknown.
     async fn whole(&mut self, op: OpId, statements: &[Statement]) -> bool {
-        // This statement fails while the cluster has nodes with an older version. In such a cluster, a resent request
-        // may be applied twice, so the client doesn't resend.
-        let is_upgraded = matches!(self.run("SELECT last_insert_rowid()").await, Some(Ok(_)));
+        // A resent request is recognised by its baton, so the stream needs an answer first. Without one, the request
+        // might be applied twice, and the client doesn't resend.
+        let has_baton = matches!(self.run("SELECT last_insert_rowid()").await, Some(Ok(_)));
         let baton = self.stream.baton.clone();
-        let tries = if is_upgraded { TRIES } else { 1 };
+        let tries = if has_baton { TRIES } else { 1 };
         for earlier in 0..tries {
             self.stream.baton.clone_from(&baton);
             match self.stream.batch(statements).await {

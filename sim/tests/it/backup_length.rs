@@ -34,7 +34,7 @@ fn a_backup_is_measured_on_a_full_disk_and_stays_the_same_after_a_checkpoint() {
 }
 
 #[test]
-fn the_backup_of_an_older_leader_is_stored_whole_or_not_at_all() {
+fn a_spool_is_stored_whole_or_not_at_all() {
     serve(PLENTY, |served| async move {
         let piece = || Ok(Bytes::from(vec![7; 200_000]));
         let spool = |last| served.store.backups().spool(stream::iter([piece(), last]));
@@ -42,7 +42,7 @@ fn the_backup_of_an_older_leader_is_stored_whole_or_not_at_all() {
         assert_eq!(backup.size, Some(400_000));
         assert!(all(backup).await.unwrap() == [7; 400_000]);
 
-        assert!(spool(Err(io::Error::other("the leader has died"))).await.is_err());
+        assert!(spool(Err(io::Error::other("the read has failed"))).await.is_err());
         served.disk.set_capacity(Some(served.disk.used() + (8 << 20)));
         assert_eq!(spool(piece()).await.err().map(|error| error.kind()), Some(io::ErrorKind::StorageFull));
         served.disk.set_capacity(None);

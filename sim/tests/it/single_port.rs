@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rqlite::format_version::LATEST;
 use rqlite::peer::server::{Server, Service, serve};
 use rqlite::peer::{Client, Connection, Hello, Identity, Purpose};
 use rqlite::store::Store;
@@ -33,7 +34,13 @@ impl SinglePort {
 
     /// Opens a connection from the node `id`.
     pub async fn connect(&self, id: &str) -> Connection {
-        let hello = Hello { node_id: id.into(), raft_addr: id.into(), run: id.into(), ..Hello::default() };
+        let hello = Hello {
+            node_id: id.into(),
+            raft_addr: id.into(),
+            run: id.into(),
+            format_version: LATEST,
+            ..Hello::default()
+        };
         let identity = Arc::new(Identity::new(hello, Arc::default()));
         let client = Client::new(self.port.clone(), identity, Arc::default(), CALL_TIMEOUT);
         client.open(self.purpose, "1", CALL_TIMEOUT).await.expect("the node accepts the connection")

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use hyper::Method;
-use rqlite::format_version::LATEST;
+use rqlite::format_version::{LATEST, OLDEST};
 use tokio::time::sleep;
 
 use crate::script::{self, form};
@@ -16,7 +16,7 @@ const VERSION_CHECKS: Duration = Duration::from_secs(3);
 /// The last old member is a voter or a read replica. At first it is down, so that no running node has heard of it.
 #[test]
 fn the_format_version_rises_only_when_every_member_knows_it() {
-    const OLD: Version = Version { format: 2, ..Version::CURRENT };
+    const OLD: Version = Version { format: OLDEST, ..Version::CURRENT };
     script::machines(["n1", "n2", "n3", "r1"], |mut nodes| async move {
         for node in &mut nodes {
             node.version = OLD;

@@ -103,6 +103,8 @@ pub(crate) fn directory(location: &Location, cluster: &str, timeline: &str) -> S
     format!("{}{cluster}/{timeline}/", root(location))
 }
 
+/// Returns the name of a base backup that is a single object, as before format version 6.
+#[cfg(test)]
 pub(crate) fn base_name(directory: &str, index: u64) -> String {
     format!("{directory}base/{index:020}.sqlite.gz")
 }
@@ -321,12 +323,6 @@ pub(crate) fn indexed(listing: Listing) -> BoxStream<'static, Result<Indexed, ob
         ready(Ok(index.map(|index| Indexed { index, object: listed })))
     };
     listing.try_filter_map(indexed).boxed()
-}
-
-/// Returns the first bytes of a whole base backup: an empty gzip member with the description in its header. The
-/// database follows as a second gzip member, so programs that decompress the object see only the database.
-pub(crate) fn head(base: &BaseBackup) -> Vec<u8> {
-    encoder(&base.encode()).finish().expect("writing to memory can't fail")
 }
 
 /// Returns the encoder for a segment. `number` is one higher than the number of the previous segment (see

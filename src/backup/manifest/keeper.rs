@@ -346,10 +346,7 @@ impl Keeper {
     async fn fetch(&self, bucket: &dyn Bucket, source: &mut Source) -> Result<Option<Condition>, RoundError> {
         let is_forbidden = source.forbidden_at.is_some_and(|at| at.elapsed() < FORBIDDEN_PAUSE);
         let capabilities = self.health.lock().capabilities;
-        if is_forbidden
-            || capabilities.is_some_and(|found| !found.may_read)
-            || !self.store.archive().has_manifest().await?
-        {
+        if is_forbidden || capabilities.is_some_and(|found| !found.may_read) {
             source.manifest.get_or_insert_default();
             return Ok(None);
         }

@@ -7,7 +7,7 @@ use super::{Manifest, TimelineRecord};
 use crate::lineage::history::Writes;
 use crate::lineage::record::{Record, Status};
 
-/// The stored names are those of release 0.4.0, which shares the manifest during an upgrade.
+/// The stored names are those that manifests have had since release 0.4.0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Standing {

@@ -62,10 +62,6 @@ impl AutoBackups {
             return Err(taken(&existing));
         }
         let archiver = self.required_archiver()?;
-        // The retention of an earlier release would remove the base backup in spite of its name.
-        if !self.store.archive().has_manifest().await.map_err(unavailable)? {
-            return Err(Error::Refused("named recovery points need release 0.4.0 on all nodes".into()));
-        }
         let progress = self.store.archive().archive_progress(QUORUM_TIMEOUT).await.map_err(unavailable)?;
         if progress.changed == 0 {
             return Err(Error::Refused("nothing has been written yet, so there is no state to name".into()));

@@ -16,7 +16,7 @@ const ROUGH: usize = 8;
 
 /// Bytes of an outcome in which the order of the rows doesn't count. Two digests of the order follow, of [`ORDER`]
 /// bytes each.
-pub const UNORDERED: usize = EXACT + ROUGH;
+const UNORDERED: usize = EXACT + ROUGH;
 const ORDER: usize = 8;
 
 /// An exact and a rough digest of a result. The rough digest ignores the last digits of floating-point numbers, in

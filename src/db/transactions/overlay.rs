@@ -47,8 +47,7 @@ pub struct Overlay {
 #[derive(Clone, Copy, Debug)]
 pub struct Start {
     pub foreign_keys: bool,
-    /// The pragmas and counts of the Hrana stream. `None`: the cluster's format version is too old to put them into log
-    /// entries.
+    /// The pragmas and counts of the Hrana stream. `None` runs the steps as an entry before format version 5 does.
     pub stream: Option<StreamState>,
 }
 

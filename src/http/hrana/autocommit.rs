@@ -1,7 +1,7 @@
 //! Runs a statement outside of a transaction. Such a statement takes the same path as one in `/db/request`: a read runs
 //! on a reader, and a write becomes a log entry.
 
-use super::messages::{Error, Rows};
+use super::messages::Rows;
 use super::params::StreamParams;
 use super::rows;
 use super::runner::{Outcome, Runner};
@@ -9,7 +9,7 @@ use super::task::Step;
 use crate::api::Call;
 use crate::endpoints::data::query::{LINEARIZABLE_TIMEOUT, level};
 use crate::requests::params::Parameters;
-use rqlite_base::sql::{Class, words};
+use rqlite_base::sql::Class;
 use rqlite_db::command::{Execute, RowCounts, Statement, Statements, StreamState};
 use rqlite_db::execute::Executed;
 use rqlite_db::ledger::Ledger;
@@ -19,14 +19,8 @@ use rqlite_store::Store;
 use rqlite_store::query::{Query, Reads};
 use rqlite_store::stream::Sender;
 
-/// The SQL functions that return the counts of a connection: its last rowid, and its numbers of changed rows.
-const COUNTS: [&str; 3] = ["last_insert_rowid", "changes", "total_changes"];
-
 impl Runner<'_> {
     pub(super) async fn autocommit(&mut self, step: &Step, sql: &str) -> Outcome<Rows> {
-        if !self.is_logged {
-            refuse_counts(sql)?;
-        }
         let is_read = match step.class {
             _ if step.is_plain_read() => true,
             Class::Write(..) => false,
@@ -38,11 +32,10 @@ impl Runner<'_> {
         if let Some(refusal) = self.write_refusal().await {
             return Err(refusal.into());
         }
-        let statements = [Statement { sql: sql.into(), parameters: self.logged_arguments(step) }].into();
+        let statements = [Statement { sql: sql.into(), parameters: step.arguments.clone() }].into();
         let mut executed = self.write(Execute { statements, transaction: false }).await?;
         let result = executed.results.pop();
-        // A VACUUM returns no `row_counts`, and neither does an entry without the state of the stream. In these cases
-        // the counts are derived from the result.
+        // A VACUUM returns no `row_counts`, so its counts are derived from the result.
         let changes = match &result {
             Some(StatementResult::Write { rows_affected, .. }) => *rows_affected,
             Some(StatementResult::Rows { rows, .. }) => rows.len() as i64,
@@ -81,13 +74,8 @@ impl Runner<'_> {
         let term = self.check_unwritten().await?;
         let author = self.author();
         let busy_timeout = self.stream.baton.settings.busy_timeout();
-        let sender = Sender {
-            author: Some(&author),
-            term,
-            stream: self.logged_state(),
-            busy_timeout,
-            writes: Some(self.writes),
-        };
+        let sender =
+            Sender { author: Some(&author), term, stream: Some(self.state()), busy_timeout, writes: Some(self.writes) };
         let limit = StreamParams::read("", &self.call.query).time_limit();
         let executed = self.store.execute_for(sender, request, limit).await.map_err(|error| self.write_error(error))?;
         self.may_have_written = true;
@@ -113,12 +101,4 @@ pub(super) async fn begin_read(
         linearizable_timeout: LINEARIZABLE_TIMEOUT,
     };
     Ok(store.query_for(Some(state), query).await?)
-}
-
-/// Refuses a statement that calls one of [`COUNTS`]. This is for clusters with older nodes, where log entries don't
-/// carry the stream's counts, so these functions would return wrong values.
-fn refuse_counts(sql: &str) -> Outcome<()> {
-    let mut calls = words(sql).zip(words(sql).skip(1)).filter(|(_, next)| next.is("("));
-    let called = calls.find_map(|(word, _)| COUNTS.into_iter().find(|name| word.is(name)));
-    called.map_or(Ok(()), |name| Err(Error::needs_upgrade(&format!("outside of a transaction, {name}()"))))
 }

@@ -15,7 +15,7 @@ use rqlite_store::transaction::TransactionId;
 const COUNT_MAX: i64 = 1 << 60;
 
 /// The prefix of `untouched_term` in a baton's string. The term shares a field with the savepoint's checksum, because
-/// an untouched transaction never has a savepoint. Release 0.3.0 reads such a field as "no savepoint".
+/// an untouched transaction never has a savepoint.
 const UNTOUCHED: &str = "new";
 
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -55,14 +55,11 @@ pub(crate) enum Ending {
 
 const ENDINGS: [Ending; 4] = [Ending::Usual, Ending::Failed, Ending::Committed, Ending::Unknown];
 
-/// The batons of release 0.2.0 for a stream without a transaction, in the order of [`ENDINGS`].
-const OLD_BATONS: [&str; 2] = ["idle", "ended"];
-
 impl Baton {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let fields: Vec<_> = text.split('.').collect();
         let [random, from, transaction, savepoint, ending, rowid, changes, total, settings] = fields[..] else {
-            return Self::parse_old(text);
+            return None;
         };
         let count = |text: &str| text.parse().ok().filter(|count| (0..COUNT_MAX).contains(count));
         Some(Self {
@@ -79,29 +76,6 @@ impl Baton {
             },
             settings: StreamSettings::parse(settings)?,
         })
-    }
-
-    fn parse_old(text: &str) -> Option<Self> {
-        if let Some(at) = OLD_BATONS.iter().position(|old| *old == text) {
-            return Some(Self { ending: ENDINGS[at], ..Self::default() });
-        }
-        let (random, transaction) = text.split_at_checked(32)?;
-        let transaction = if transaction.is_empty() { None } else { Some(TransactionId::of_text(transaction)?) };
-        Some(Self { random: u128::from_str_radix(random, 16).ok()?, transaction, ..Self::default() })
-    }
-
-    /// Returns the baton in the format of release 0.2.0, for leaders of that release. Returns `None` if that format
-    /// can't express the stream's state. `is_kept` says whether this node keeps the stream in memory.
-    pub(crate) fn to_old_text(&self, is_kept: bool) -> Option<String> {
-        if is_kept {
-            return Some(format!(
-                "{:032x}{}",
-                self.random,
-                self.transaction.map(TransactionId::to_text).unwrap_or_default()
-            ));
-        }
-        let old = OLD_BATONS.get(self.ending as usize).filter(|_| self.settings == StreamSettings::default());
-        old.map(|old| old.to_string())
     }
 }
 
@@ -140,14 +114,9 @@ mod tests {
             settings: StreamSettings::parse("foreign_keys=1,cache_size=-2000,").unwrap(),
         };
         let untouched = Baton { transaction, untouched_term: Some(3), ..Baton::default() };
-        for baton in [Baton::default(), full.clone(), untouched] {
+        for baton in [Baton::default(), full, untouched] {
             assert_eq!(Baton::parse(&baton.to_string()), Some(baton));
         }
-        let failed = Baton { ending: Ending::Failed, ..Baton::default() };
-        for (baton, is_kept) in [(failed, false), (Baton { random: 5, transaction, ..Baton::default() }, true)] {
-            assert_eq!(Baton::parse(&baton.to_old_text(is_kept).unwrap()), Some(baton));
-        }
-        assert_eq!(full.to_old_text(false), None);
         for wrong in ["", "baton", "1.0...0.0.0.9223372036854775807.", "1.0...7.0.0.0."] {
             assert_eq!(Baton::parse(wrong), None, "{wrong}");
         }

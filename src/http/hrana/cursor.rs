@@ -71,12 +71,10 @@ impl Cursor {
     /// Runs the first part of a batch, and enough of the second part to tell whether the response is short enough to be
     /// sent in one piece.
     pub(super) async fn begin(runner: &mut Runner<'_>, steps: Vec<Step>) -> Result<Self, Failure> {
-        // While older nodes are in the cluster, the runner has to check each statement, so the second part is empty.
-        let is_free = |step: &Step| step.is_plain_read() && runner.is_logged;
         let mut cursor = Self {
             call: runner.call.clone(),
             store: runner.store.clone(),
-            reads_from: steps.iter().rposition(|step| !is_free(step)).map_or(0, |last| last + 1),
+            reads_from: steps.iter().rposition(|step| !step.is_plain_read()).map_or(0, |last| last + 1),
             done: Done::with_capacity(steps.len()),
             steps,
             reading: None,
@@ -144,7 +142,7 @@ impl Cursor {
                 return;
             }
             let is_autocommit = matches!(runner.stream.state, TransactionState::Autocommit);
-            if is_autocommit && runner.is_logged && self.steps[first].is_plain_read() && self.is_due() {
+            if is_autocommit && self.steps[first].is_plain_read() && self.is_due() {
                 self.read_for(runner, enough).await;
                 continue;
             }

@@ -71,12 +71,6 @@ impl Error {
     pub(crate) fn is_unknown(&self) -> bool {
         self.code == OUTCOME_UNKNOWN
     }
-
-    /// The statement works only if its log entry carries the state of the stream, which the older nodes in the cluster
-    /// don't support.
-    pub(crate) fn needs_upgrade(what: &str) -> Self {
-        Self::text(format!("{what} needs rqlited 0.3.0 or later on all nodes"))
-    }
 }
 
 impl From<SqlError> for Error {

@@ -115,17 +115,13 @@ impl Runner<'_> {
         let Some(wanted) = wanted else {
             return rows::result(step, result, self.stream.baton.counts, false, &mut self.results);
         };
-        let changes = value != settings.get(name).unwrap_or(0);
         if is_in_transaction && LOGGED.contains(&name) {
             // Later steps depend on the pragma, so it has to be a step of the transaction too. This holds even for
             // `foreign_keys`: SQLite ignores that pragma in a transaction, but it still decides what a DROP TABLE does.
             self.in_transaction(step, sql).await?;
-        } else if changes && !self.is_logged && (LOGGED.contains(&name) || name == "query_only") {
-            return Err(Error::needs_upgrade(&format!("PRAGMA {name} on a stream")));
         }
         let settings = &mut self.stream.baton.settings;
         match name {
-            _ if !self.is_logged && LOGGED.contains(&name) => {}
             "foreign_keys" => settings.switch_foreign_keys(is_on(wanted), is_in_transaction),
             _ => settings.set(name, value),
         }

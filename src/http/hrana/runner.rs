@@ -11,7 +11,7 @@ use crate::responses::error::Failure;
 use rqlite_auth::Permission;
 use rqlite_base::sql::{self, BeginMode, Class, Pragma, TemporaryObjects};
 use rqlite_db::SqlError;
-use rqlite_db::command::{Author, Parameter, StreamState};
+use rqlite_db::command::{Author, StreamState};
 use rqlite_db::ledger::Ledger;
 use rqlite_store::Store;
 use rqlite_store::gate::Pass;
@@ -38,8 +38,6 @@ pub(super) struct Runner<'a> {
     pub stream: &'a mut Stream,
     /// Memory for the results.
     pub results: Ledger,
-    /// Whether log entries carry the state of their stream. They don't while older nodes are in the cluster.
-    pub is_logged: bool,
     /// A checksum that identifies this request in its log entries, so that a retry can be recognised. It is 0 if the
     /// request can't be identified, for example because it has no unique baton.
     pub mark: u64,
@@ -80,8 +78,7 @@ impl<'a> Runner<'a> {
         writes: &'a RequestWrites,
     ) -> Result<Self, Failure> {
         let store = call.store()?;
-        let is_logged = store.logs_streams().await?;
-        if is_logged && stream.baton.settings.get("foreign_keys").is_none() {
+        if stream.baton.settings.get("foreign_keys").is_none() {
             if call.headers.get(FOREIGN_KEYS_HEADER).is_some_and(|value| value == "cluster") {
                 stream.baton.settings.follow_cluster(store.has_foreign_keys().await?);
             } else {
@@ -89,13 +86,11 @@ impl<'a> Runner<'a> {
             }
         }
         let results = Ledger::new(&stream.memory);
-        let mark = if is_logged { mark } else { 0 };
         Ok(Self {
             call,
             store,
             stream,
             results,
-            is_logged,
             mark,
             body_bytes,
             history: History::Unchecked,
@@ -310,21 +305,6 @@ impl<'a> Runner<'a> {
     /// Returns the state of the stream (its settings and counts) that a connection is given before it runs a statement.
     pub(super) fn state(&self) -> StreamState {
         StreamState { request: self.mark, ..self.stream.baton.settings.state(self.stream.baton.counts) }
-    }
-
-    /// Returns the state of the stream for a log entry, or `None` while log entries can't carry that state.
-    pub(super) fn logged_state(&self) -> Option<StreamState> {
-        self.is_logged.then(|| self.state())
-    }
-
-    /// Returns the arguments of a step for a log entry.
-    pub(super) fn logged_arguments(&self, step: &Step) -> Vec<Parameter> {
-        let mut arguments = step.arguments.clone();
-        // In an entry without the state of a stream, the names of parameters have no prefix.
-        for argument in arguments.iter_mut().filter(|_| !self.is_logged) {
-            argument.name = argument.name.trim_start_matches([':', '@', '$']).into();
-        }
-        arguments
     }
 
     /// Whether the client has the permission `execute`. The route has already checked `query`.

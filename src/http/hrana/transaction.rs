@@ -57,7 +57,7 @@ impl Runner<'_> {
     }
 
     pub(super) async fn new_transaction(&self, locking: Locking) -> Outcome<Transaction> {
-        let stream = self.logged_state();
+        let stream = self.state();
         let memory = self.stream.memory.clone();
         let busy_timeout = self.stream.baton.settings.busy_timeout();
         Ok(self
@@ -185,7 +185,7 @@ impl Runner<'_> {
         let busy_timeout = self.stream.baton.settings.busy_timeout();
         let logged = command::Step {
             sql: sql.into(),
-            parameters: self.logged_arguments(step),
+            parameters: step.arguments.clone(),
             hides_rows: step.wanted != Wanted::Rows,
             hides_counts: step.wanted == Wanted::Nothing || !step.class.counts_rows(),
             ..command::Step::default()

@@ -20,7 +20,7 @@ impl Runner<'_> {
     /// Runs the transaction that begins with the first step that isn't `done`. Returns the results of the steps up to
     /// its COMMIT, or `None` if the transaction has to run step by step.
     pub(super) async fn whole(&mut self, steps: &[Step], done: &Done) -> Option<Done> {
-        let runs = plan(steps, done).filter(|_| self.is_logged)?;
+        let runs = plan(steps, done)?;
         if self.write_refusal().await.is_some() || self.results.add(0).is_err() {
             return None;
         }

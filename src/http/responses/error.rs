@@ -137,8 +137,6 @@ pub(crate) enum Failure {
     /// A backup waited for a load to end, but that took too long.
     #[error("load in progress")]
     BackupBlockedByLoad,
-    #[error("cannot store the leader's backup to find its length for HTTP/1.0: {0}")]
-    Spool(#[source] Cause),
     #[error("cannot read the backup: {0}")]
     Download(#[source] Cause),
     #[error("cannot read the log archive: {0}")]
@@ -222,7 +220,7 @@ pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Reply {
 
         F::RedirectTargetUnknown | F::InvalidBackupFormat | F::Internal(_) => plain(500, failure.to_string()),
         F::Panicked | F::DiskTooSmall { .. } | F::LoadOutcomeUnknown(_) => plain(500, failure.to_string()),
-        F::Stopping | F::Spool(_) | F::Download(_) | F::Stepdown(_) => plain(500, failure.to_string()),
+        F::Stopping | F::Download(_) | F::Stepdown(_) => plain(500, failure.to_string()),
         F::LeaderNotFound | F::TooBusy | F::LoadInProgress | F::Standby(_) => plain(503, failure.to_string()),
         F::NotSingleNode | F::BootTooShort | F::OtherLeader(_) | F::Archive(_) => plain(503, failure.to_string()),
         // rqlite answers these failures with status 200. Some clients treat that as success, so they lose writes or see

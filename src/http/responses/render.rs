@@ -232,8 +232,8 @@ impl Writer {
             self.json.unsigned(trailer.raft_index);
         }
         if self.options.stored {
-            // Confirm that the parameter `stored` was honoured. An older node ignores the parameter, and the client can
-            // detect that by the missing key, even if the request was forwarded to an older leader.
+            // Confirm that the parameter `stored` was honoured. rqlite ignores the parameter, and the client can detect
+            // that by the missing key.
             self.json.key("stored");
             self.json.literal("true");
         }

@@ -150,9 +150,7 @@ impl Failure {
             // Clients don't need the reason; it is in the node's log.
             E::Stopped(_) => Failure::Stopping,
             E::Sql(error) => Failure::Sql(Arc::new(error.clone())),
-            E::Conflict | E::TransactionLost(_) | E::TransactionTooLarge(_) | E::TransactionsNotReady => {
-                Failure::Transaction(cause)
-            }
+            E::Conflict | E::TransactionLost(_) | E::TransactionTooLarge(_) => Failure::Transaction(cause),
             E::ClientGone
             | E::Changed
             | E::Io { .. }
@@ -161,7 +159,6 @@ impl Failure {
             | E::Replay(_)
             | E::EntryPurged(_)
             | E::OtherExtensions { .. }
-            | E::AttestationNotReady(_)
             | E::Raft(_)
             | E::Log(_)
             | E::Start(_)

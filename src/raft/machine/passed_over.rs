@@ -287,6 +287,7 @@ fn kind(entry: &Entry) -> Option<Kind> {
 mod tests {
     use super::*;
     use crate::machine::fixture::{entry, execute, machine};
+    use rqlite_base::format_version::LATEST;
 
     #[test]
     fn a_node_that_is_chosen_after_another_applies_everything() {
@@ -323,10 +324,10 @@ mod tests {
         let other = Settings { fingerprint: Some("other".into()), ..Settings::default() };
         machine.apply(entry(1, Kind::Settings(other)), false).unwrap();
         machine.apply(entry(2, execute("CREATE TABLE t(v)")), false).unwrap();
-        let raise = Settings { format_version: Some(3), ..Settings::default() };
+        let raise = Settings { format_version: Some(LATEST), ..Settings::default() };
         assert_eq!(machine.apply(entry(3, Kind::Settings(raise)), false).unwrap(), Response::PassedOver);
         let identity = rqlite_peer::identity::Identity::new(Default::default(), machine.cluster().clone());
-        assert_eq!(identity.hello().cluster_level, 3);
+        assert_eq!(identity.hello().cluster_level, LATEST);
     }
 
     #[test]

@@ -10,9 +10,6 @@ use rqlite_db::execute::step::Replay;
 use rqlite_db::outcome::Precision;
 use rqlite_db::transaction::TransactionOutcome;
 
-/// The first format version that has such transactions.
-pub const FORMAT_VERSION_MIN: u32 = 3;
-
 impl Machine {
     /// Commits a transaction, unless the data that its client has seen has changed since. Returns `None` if the SQLite
     /// transaction that it `shares` with other entries was rolled back.

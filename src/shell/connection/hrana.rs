@@ -131,8 +131,7 @@ impl Stream {
         let body = serde_json::to_vec(&cursor).expect("statements can be written as JSON");
 
         // Hrana streams have their own default for foreign keys. This header makes the stream use the cluster's
-        // setting, so that a statement does the same inside and outside of a transaction. Older nodes ignore the
-        // header, but their streams use the cluster's setting anyway.
+        // setting, so that a statement does the same inside and outside of a transaction.
         let header = Some(("x-rqlite-foreign-keys", "cluster"));
         let response = client.send(Request { header, ..Request::post("v3/cursor").body(body) }).await?;
         if matches!(response.status.as_u16(), 401 | 403..=405) && self.baton.is_none() {

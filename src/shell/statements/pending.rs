@@ -91,13 +91,6 @@ impl Transaction {
         if bytes > LENGTH_MAX { Err(Error::TooLong("transaction")) } else { Ok(buffered) }
     }
 
-    /// Buffers statements again after [`Transaction::take`].
-    pub(crate) fn put_back(&mut self, statements: Vec<String>, positions: Vec<Option<ScriptLine>>) {
-        self.bytes = statements.iter().map(String::len).sum();
-        let buffered = statements.into_iter().zip(positions);
-        self.buffered = buffered.map(|(statement, position)| BufferedStatement { statement, position }).collect();
-    }
-
     /// Returns the number of writing statements that are lost if the transaction ends here without a commit.
     pub(crate) fn changes(&self) -> usize {
         if self.stage == Stage::Aborted { 0 } else { self.changes }

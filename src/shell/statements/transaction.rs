@@ -14,7 +14,6 @@ use std::time::Duration;
 use crate::connection::hrana::{BatchOutcome, Failure, Statement};
 use crate::connection::results::Spool;
 use crate::error::{Error, with_outcome};
-use crate::node_error::NodeError;
 use crate::output::explain::explained;
 use crate::past::time_travel;
 use crate::session::Session;
@@ -50,7 +49,7 @@ pub(crate) async fn run_typed(session: &mut Session) -> Result<(), Error> {
 pub(crate) async fn open_on_node(session: &mut Session) -> Result<bool, Error> {
     let is_new = session.script.stage() == Some(Stage::Buffered);
     if begin(session).await? && is_new && session.script.stage() == Some(Stage::Script) {
-        run_buffered(session, TooLarge::Buffers).await?;
+        flush(session).await?;
     }
     Ok(session.script.stage().is_some_and(Stage::is_on_a_node))
 }
@@ -65,18 +64,6 @@ pub(crate) async fn run_and_show(session: &mut Session, statement: &str) -> Resu
 
 /// Runs the buffered statements. If a statement from a script fails, only its error is shown.
 pub(crate) async fn flush(session: &mut Session) -> Result<(), Error> {
-    run_buffered(session, TooLarge::Fails).await
-}
-
-/// What becomes of a transaction that is too large for a node to keep it open.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum TooLarge {
-    Fails,
-    /// Its statements are buffered until `COMMIT`.
-    Buffers,
-}
-
-async fn run_buffered(session: &mut Session, too_large: TooLarge) -> Result<(), Error> {
     let (statements, positions) = take_buffered(session)?;
     let blob_array = shows_bytes(&session.settings);
     let mut at = 0;
@@ -89,15 +76,6 @@ async fn run_buffered(session: &mut Session, too_large: TooLarge) -> Result<(), 
             BatchOutcome::Failed(ran, failure) => (ran, Some(failure)),
             BatchOutcome::Unsupported => return Err(unsupported()),
         };
-        let error = failure.as_ref().map(|failure| NodeError::of(&failure.text));
-        if too_large == TooLarge::Buffers && error == Some(NodeError::TooLargeForOlderNode) {
-            drop(results);
-            set_stage(session, Stage::BufferedUntilCommit);
-            if let Some(open) = session.script.transaction() {
-                open.put_back(statements, positions);
-            }
-            return Ok(());
-        }
         let done = failure.as_ref().map_or(batch.len(), |failure| failure.step);
         results.push((ran, &batch[..done]));
         at += done;
@@ -227,7 +205,7 @@ async fn begin(session: &mut Session) -> Result<bool, Error> {
         BatchOutcome::Failed(_, failure) if failure.is_refusal => {
             return Err(Error::Request(format!("{}; the transaction didn't begin", failure.text)));
         }
-        // Another node of the cluster is too old.
+        // The server has no interactive transactions, as with rqlite.
         BatchOutcome::Failed(..) | BatchOutcome::Unsupported => Stage::BufferedUntilCommit,
     };
     set_stage(session, stage);

@@ -158,7 +158,7 @@ impl Parts {
             strong_read_term: 0.into()
         });
         let executor = part!(Executor {
-            world, metrics, machine, observed, free_space, format_version, proposer, consistency, damage;
+            world, metrics, machine, observed, free_space, proposer, consistency, damage;
             vacuums: Default::default()
         });
         let checkpointer = part!(Checkpointer {
@@ -192,7 +192,7 @@ impl Parts {
             checkpointer
         });
         let archive = part!(Archive {
-            options, raft, observed, leadership, format_version, proposer, consistency, backups;
+            options, raft, observed, leadership, proposer, consistency, backups;
             archive_wanted: Default::default(),
             stage: Default::default(),
             inherited_end: raft.log.last().map_or(0, |last| last.index)
@@ -206,7 +206,6 @@ impl Parts {
             observed,
             free_space,
             leadership,
-            format_version,
             proposer,
             consistency,
             log,
@@ -230,18 +229,8 @@ impl Parts {
         let schedule = part!(Schedule { world, observed, leadership, proposer;
             offers: Mutex::default(), pending: Mutex::default(), has_pending: Default::default(),
             may_be_due: Default::default() });
-        let attester = part!(Attester {
-            world,
-            options,
-            raft,
-            observed,
-            leadership,
-            members,
-            format_version,
-            proposer,
-            damage,
-            schedule
-        });
+        let attester =
+            part!(Attester { world, options, raft, observed, leadership, members, proposer, damage, schedule });
         Self {
             world: world.clone(),
             paths,

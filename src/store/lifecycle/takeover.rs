@@ -16,11 +16,11 @@ use futures::future::join_all;
 use crate::members::{self, Members};
 use crate::origin::Origin;
 use crate::{Error, Options, draw_id};
-use rqlite_base::format_version;
+use rqlite_base::format_version::OLDEST;
 use rqlite_base::world::World;
 use rqlite_peer::Hello;
 use rqlite_raft::applied::Applied;
-use rqlite_raft::attestation::{self, INITIAL_DIGEST};
+use rqlite_raft::attestation::INITIAL_DIGEST;
 use rqlite_raft::convert::log_id;
 use rqlite_raft::machine::Machine;
 use rqlite_raft::types::{LogId, Membership, Node, NodeId, StoredMembership};
@@ -131,9 +131,6 @@ pub(super) fn first_state(
     let voters = nodes.iter().filter(|(_, node)| node.wants_vote).map(|(id, _)| id.clone()).collect();
     let membership = Membership::new(vec![voters], nodes).expect("each voter is a member, and there is at least one");
     let last = Some(log_id(0, index));
-    // No earlier release can take over from rqlite, so the members that are still offline will support this format
-    // version too.
-    let format_version = world.chaos.level(format_version::LATEST);
     Applied {
         last_applied: last,
         last_change: last,
@@ -146,8 +143,9 @@ pub(super) fn first_state(
         foreign_keys: options.foreign_keys,
         foreign_keys_default: options.foreign_keys,
         time_ms: world.clock.now().as_millis(),
-        format_version,
-        digest: (format_version >= attestation::FORMAT_VERSION_MIN).then_some(INITIAL_DIGEST),
+        // Members that are still offline may run the previous release.
+        format_version: OLDEST,
+        digest: Some(INITIAL_DIGEST),
         ..Applied::default()
     }
 }

@@ -1,23 +1,13 @@
-//! Finds out whether all members support a higher format version than the cluster has
-//! (`docs/design/format-versions.md`). If they do, [`super::settings`] raises the cluster's version. From then on,
-//! nodes that don't support it are refused ([`rqlite_peer::identity`]).
+//! Finds out to which format version the cluster is to be raised (`docs/design/format-versions.md`).
+//! [`super::settings`] raises it. From then on, nodes that don't support it are refused ([`rqlite_peer::identity`]).
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
 
 use super::members::Members;
-use crate::Error;
-use rqlite_base::format_version::{self, FIRST};
+use rqlite_base::format_version::{self, OLDEST};
 use rqlite_raft::observed::Observed;
-
-/// How long a request waits for the cluster to switch to a format version that all members already support.
-const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How often the request checks meanwhile.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The cluster's format version, and the next one that its members support.
 pub(crate) struct FormatVersion {
@@ -31,23 +21,15 @@ impl FormatVersion {
         format_version::named(self.observed.lock().format_version)
     }
 
-    /// Whether the cluster has at least the format version `wanted`. If all members support that version but the
-    /// cluster hasn't switched yet, waits for the switch. A new cluster answers requests before its first format
-    /// version is in the log, and its clients shouldn't be told that a member is too old.
-    pub(crate) async fn is_at_least(&self, wanted: u32) -> Result<bool, Error> {
-        let risen = async {
-            while self.current() < wanted && self.next() >= Some(wanted) {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
-        timeout(UPGRADE_TIMEOUT, risen).await.map_err(|_| Error::NotReady)?;
-        Ok(self.current() >= wanted)
+    /// Returns [`OLDEST`] if the cluster's version is lower. That version needs no member's consent, because the
+    /// handshake refuses every node that doesn't know it.
+    pub(crate) fn overdue(&self) -> Option<u32> {
+        (self.current() < OLDEST).then_some(OLDEST)
     }
 
     /// Returns the highest format version that all members support, if the cluster's is lower.
     pub(crate) fn next(&self) -> Option<u32> {
-        let known =
-            |id: &str| self.members.introduction(id).map_or(FIRST, |hello| format_version::named(hello.format_version));
+        let known = |id: &str| self.members.introduction(id).map_or(OLDEST, |hello| hello.format_version);
         // Also limit the version to this node's own, because a leader that is being removed isn't among the members.
         let next = self.members.list().iter().map(|member| known(&member.id)).min()?.min(known(self.members.id()));
         (next > self.current()).then_some(next)

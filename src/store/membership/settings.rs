@@ -100,14 +100,14 @@ impl ClusterSettings {
     /// guard exists, no node can join, because a new node might not support the next format version.
     pub(crate) fn next_settings(&self) -> (Settings, Option<MutexGuard<'_, ()>>) {
         let no_joins = self.members.join_lock.try_lock().ok();
-        let level = no_joins.as_ref().and_then(|_| self.format_version.next());
+        let level = no_joins.as_ref().and_then(|_| self.format_version.next()).or(self.format_version.overdue());
         let agreed = self.agreed_foreign_keys();
         let foreign_keys = self.decide_foreign_keys(agreed);
         let settings = Settings {
             format_version: level,
             foreign_keys_default: (foreign_keys != agreed.unwrap_or(false)).then_some(foreign_keys),
             stream_foreign_keys: self.next_stream_foreign_keys(),
-            statement_bytes: self.next_statement_bytes(level.unwrap_or(self.format_version.current())),
+            statement_bytes: self.next_statement_bytes(),
             ..Settings::default()
         };
         (settings, no_joins)
@@ -251,14 +251,13 @@ impl ClusterSettings {
         Ok(())
     }
 
-    /// Returns the memory limit for statements that a cluster with the format version `level` should have, or `None` if
-    /// it needn't change.
-    fn next_statement_bytes(&self, level: u32) -> Option<u64> {
+    /// Returns the memory limit for statements that the cluster should have, or `None` if it needn't change.
+    fn next_statement_bytes(&self) -> Option<u64> {
         let voters = self.members.list().into_iter().filter(|member| member.is_voter);
         let bytes: Vec<_> = voters.map(|voter| self.members.introduction(&voter.id)?.statement_bytes).collect();
         let agreed = self.proposer.statement_bytes();
         let smallest = memory::smallest(agreed, &bytes);
-        (level >= memory::FORMAT_VERSION_MIN && smallest != agreed).then_some(smallest)
+        (smallest != agreed).then_some(smallest)
     }
 }
 

@@ -29,7 +29,7 @@ use crate::statements::proposer::Proposer;
 use crate::upkeep::damage::Damage;
 use crate::upkeep::sharing::Sharing;
 use crate::{Error, Store};
-use rqlite_base::format_version::LATEST;
+use rqlite_base::format_version::OLDEST;
 use rqlite_base::world::{Event, World};
 use rqlite_db::command::{Kind, Recompute, Settings};
 use rqlite_raft::Raft;
@@ -259,7 +259,9 @@ impl SqliteUpgrade {
             }
             Some(Action::Require(fingerprint)) => {
                 tracing::info!("the cluster now requires this version of SQLite: {fingerprint}");
-                let settings = Settings { fingerprint: Some(fingerprint), ..Settings::default() };
+                // A leader without the database has proposed no settings yet, so the format version may still be too low.
+                let settings =
+                    Settings { fingerprint: Some(fingerprint), format_version: Some(OLDEST), ..Settings::default() };
                 self.proposer.propose(Kind::Settings(settings)).await?;
                 self.world.chaos.note(Event::SqliteFingerprintChanged);
                 self.archive.wake();
@@ -274,7 +276,7 @@ impl SqliteUpgrade {
             Some(Action::Recompute) => {
                 let fingerprint = self.members.identity().fingerprint().into();
                 let instance = self.options.node.instance.clone();
-                let recompute = Recompute { fingerprint, instance, format_version: LATEST };
+                let recompute = Recompute { fingerprint, instance, format_version: OLDEST };
                 self.proposer.propose(Kind::Recompute(recompute)).await?;
                 return Ok(());
             }

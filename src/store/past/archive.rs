@@ -25,13 +25,11 @@ use super::points::{DatedEntry, TimelineEntry};
 use super::timeline::TimelineState;
 use crate::Error;
 use crate::leadership::role::Leadership;
-use crate::membership::format_version::FormatVersion;
 use crate::statements::consistency::Consistency;
 use crate::statements::proposer::Proposer;
-use crate::transfers::backup::{self, Backup, Backups, DatabaseState, Options};
+use crate::transfers::backup::{self, Backups, DatabaseState};
 use rqlite_base::version;
 use rqlite_base::world::{Lane, UnixTime};
-use rqlite_db::backup::Format;
 use rqlite_db::command::{Kind, Saved, Settings, for_archive};
 use rqlite_db::free_pages::FreePages;
 use rqlite_db::past::{Changes, RecentPast};
@@ -61,30 +59,15 @@ const QUERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Pause before retrying the proposal that ends the archive.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// First format version in which base backups are stored as pages. An older leader would conclude that such a timeline
-/// has no base backups.
-const PAGES_FORMAT_VERSION: u32 = 6;
-
-/// First format version in which leaders keep a manifest in the object store. An older leader would not update the
-/// manifest.
-const MANIFEST_FORMAT_VERSION: u32 = 8;
-
 /// Whether the stored [`TimelineState`] names a timeline that exists in the archive.
 pub fn has_begun(timeline: &str) -> bool {
     matches!(TimelineState::decode(timeline), TimelineState::Begun(_))
 }
 
-/// The database for a base backup.
-pub enum BaseContent {
-    /// The compressed file.
-    Whole(Box<Backup>),
-    Pages(BasePages),
-}
-
 /// Fills a buffer with the page of this number, counted from 0. Pages are read in ascending order.
 pub type ReadPage = Box<dyn FnMut(u32, &mut [u8]) -> io::Result<()> + Send>;
 
-/// The pages of the database.
+/// The pages of the database, for a base backup.
 pub struct BasePages {
     pub page_size: u32,
     pub page_count: u32,
@@ -264,7 +247,6 @@ pub struct Archive {
     pub(crate) raft: Raft,
     pub(crate) observed: Arc<Mutex<Observed>>,
     pub(crate) leadership: Arc<Leadership>,
-    pub(crate) format_version: Arc<FormatVersion>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) consistency: Arc<Consistency>,
     pub(crate) backups: Arc<Backups>,
@@ -277,9 +259,10 @@ pub struct Archive {
 
 impl Archive {
     /// Whether this node knows what there is to archive. A node that skips entries doesn't know, unless it skips them
-    /// only because it has abandoned a corrupt database.
+    /// only because it has abandoned a corrupt database. The entries of old data also wait for the format version to rise.
     pub fn follows_log(&self) -> bool {
-        self.proposer.applies_all_entries() || self.proposer.has_only_abandoned()
+        self.proposer.has_writable_format()
+            && (self.proposer.applies_all_entries() || self.proposer.has_only_abandoned())
     }
 
     /// Returns what there is to archive. Fails unless this node [may upload](Self::may_upload).
@@ -311,14 +294,9 @@ impl Archive {
         self.raft.network.attestation.first_from(index).filter(|_| self.proposer.applies_all_entries())
     }
 
-    /// Whether all members tell the writes of clients from other changes.
-    pub(crate) async fn has_runs(&self) -> Result<bool, Error> {
-        self.format_version.is_at_least(runs::FORMAT_VERSION).await
-    }
-
-    /// Replicates that `location` has backups of this cluster, if the format version allows that.
+    /// Replicates that `location` has backups of this cluster.
     pub async fn set_backup_location(&self, location: String) -> Result<(), Error> {
-        if !self.is_alone() && self.has_runs().await? {
+        if !self.is_alone() {
             let settings = Settings { backup_location: Some(location), ..Settings::default() };
             self.proposer.propose(Kind::Settings(settings)).await?;
         }
@@ -505,16 +483,6 @@ impl Archive {
         }
     }
 
-    /// Whether base backups are stored as pages, which requires that all members support that format.
-    pub fn has_paged_bases(&self) -> bool {
-        self.format_version.current() >= PAGES_FORMAT_VERSION
-    }
-
-    /// Whether all members support the manifest.
-    pub async fn has_manifest(&self) -> Result<bool, Error> {
-        self.format_version.is_at_least(MANIFEST_FORMAT_VERSION).await
-    }
-
     /// Returns the node's recent past: the pages that its recent checkpoints have overwritten.
     pub fn recent_past(&self) -> &Arc<RecentPast> {
         &self.backups.past
@@ -522,41 +490,31 @@ impl Archive {
 
     /// Starts a base backup of the leader's database. The caller fills in the fields that only the archive knows, such
     /// as the previous timeline.
-    pub async fn base_backup(&self, timeout: Duration) -> Result<(BaseBackup, BaseContent), Error> {
-        let (content, applied) = if self.format_version.is_at_least(PAGES_FORMAT_VERSION).await? {
-            let deadline = Instant::now() + timeout;
-            self.unless_alone(self.consistency.read_index(timeout)).await?;
-            let past = self.backups.past.clone();
-            let with = move |machine: &Machine| (machine.applied().clone(), past.take_changes());
-            let (Pinned { pin, .. }, (applied, mut changes), running) = self.backups.pin_with(deadline, with).await?;
+    pub async fn base_backup(&self, timeout: Duration) -> Result<(BaseBackup, BasePages), Error> {
+        let deadline = Instant::now() + timeout;
+        self.unless_alone(self.consistency.read_index(timeout)).await?;
+        let past = self.backups.past.clone();
+        let with = move |machine: &Machine| (machine.applied().clone(), past.take_changes());
+        let (Pinned { pin, .. }, (applied, mut changes), running) = self.backups.pin_with(deadline, with).await?;
 
-            let page_size = pin.page_size as u32;
-            let page_count = (pin.size / u64::from(page_size)) as u32;
-            let listed = pin.clone();
-            let listing = Lane::background(&*self.backups.world.lanes, "backup", ());
-            let free =
-                listing.call(move |()| FreePages::of(&listed)).await.map_err(Error::io("reading the freelist"))?;
-            // A page becomes free without being written.
-            changes.pages.iter_mut().for_each(|pages| pages.extend(free.all.iter()));
-            let read_page: ReadPage = Box::new(move |number, page| {
-                let offset = u64::from(number) * u64::from(page_size);
-                pin.read_at(page, offset).map(|()| free.erase(page, offset))
-            });
-            (
-                BaseContent::Pages(BasePages { page_size, page_count, read_page, logged: None, changes, running }),
-                applied,
-            )
-        } else {
-            let options = Options { format: Format::Binary, compress: true, noleader: false, timeout };
-            let (backup, applied) = self.backups.backup_with_state(options).await?;
-            (BaseContent::Whole(Box::new(backup)), applied)
-        };
+        let page_size = pin.page_size as u32;
+        let page_count = (pin.size / u64::from(page_size)) as u32;
+        let listed = pin.clone();
+        let listing = Lane::background(&*self.backups.world.lanes, "backup", ());
+        let free = listing.call(move |()| FreePages::of(&listed)).await.map_err(Error::io("reading the freelist"))?;
+        // A page becomes free without being written.
+        changes.pages.iter_mut().for_each(|pages| pages.extend(free.all.iter()));
+        let read_page: ReadPage = Box::new(move |number, page| {
+            let offset = u64::from(number) * u64::from(page_size);
+            pin.read_at(page, offset).map(|()| free.erase(page, offset))
+        });
+        let pages = BasePages { page_size, page_count, read_page, logged: None, changes, running };
         let base = BaseBackup::new(applied, release()).ok_or(Error::NotReady)?;
-        Ok((BaseBackup { timeline: self.position_or(base.timeline.clone(), 0).0, ..base }, content))
+        Ok((BaseBackup { timeline: self.position_or(base.timeline.clone(), 0).0, ..base }, pages))
     }
 
     /// Starts a base backup of the state right after the load at `index`. Fails if no voter's log has that load any more.
-    pub async fn base_backup_of_load(&self, index: u64) -> io::Result<(BaseBackup, BaseContent)> {
+    pub async fn base_backup_of_load(&self, index: u64) -> io::Result<(BaseBackup, BasePages)> {
         let loads = self.raft.machine.call(|machine| machine.applied().unarchived_loads.clone()).await;
         let unknown = || io::Error::other("the cluster has no record of that load");
         let load = loads.iter().find(|load| load.index == index).ok_or_else(unknown)?;
@@ -572,7 +530,7 @@ impl Archive {
             changes: Changes::default(),
             running: self.backups.pins.begin_backup(),
         };
-        Ok((base, BaseContent::Pages(pages)))
+        Ok((base, pages))
     }
 
     /// Waits until the archive has every change of the database up to the entry at `index`. Returns the index up to

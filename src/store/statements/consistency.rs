@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
 
 use super::proposer::Proposer;
 use super::shared_answer::SharedAnswer;
@@ -14,6 +15,7 @@ use super::standby_reads::StandbyReads;
 use crate::Error;
 use crate::leadership::role::Leadership;
 use crate::upkeep::free_space::FreeSpace;
+use rqlite_base::format_version::OLDEST;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{Event, World};
 use rqlite_db::command::{Barrier, Kind};
@@ -24,6 +26,9 @@ use rqlite_raft::types::LogId;
 
 /// How long a leader without a valid read lease waits for a quorum to confirm it.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How often a waiting task checks whether a new leader's settings are applied.
+const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -135,10 +140,15 @@ impl Consistency {
         self.standby.borrow().map(|reads| ReadBasis::Standby(reads.suspensions))
     }
 
-    /// Whether this node leads a new cluster whose first settings, such as `-fk`, aren't applied yet.
+    /// Whether this node leads a new cluster whose first settings, such as `-fk`, aren't applied yet, or is about to
+    /// raise the format version of old data.
     fn awaits_settings(&self) -> bool {
-        let is_new = self.observed.lock().cluster_id.is_empty();
-        is_new && self.leadership.is_leader()
+        let (is_new, is_old) = {
+            let observed = self.observed.lock();
+            (observed.cluster_id.is_empty(), observed.format_version < OLDEST && observed.database.is_current())
+        };
+        // A damaged database or a full disk prevents the raise. Reads go on then, so that the data can be saved.
+        (is_new || is_old && !self.free_space.is_full()) && self.leadership.is_leader()
     }
 
     /// Whether this node leads a cluster that still waits for the backup that it starts from.
@@ -182,9 +192,24 @@ impl Consistency {
     /// Like [`Consistency::read_index`], for work that needs only the log and the replicated state, not the database. A
     /// leader that has abandoned its corrupt database still has both. It must keep writing the log archive, from which
     /// the database will be restored.
+    ///
+    /// All uploads to the object store begin here, so this also waits for a format version that this node writes.
     pub(crate) async fn log_index(&self, timeout: Duration) -> Result<(), Error> {
         self.confirm_leadership(timeout).await?;
-        if self.proposer.has_only_abandoned() { Ok(()) } else { self.check_has_writes() }
+        if !self.proposer.has_only_abandoned() {
+            self.check_has_writes()?;
+        }
+        let began = Instant::now();
+        while !self.proposer.has_writable_format() {
+            if !self.leadership.is_leader() {
+                return Err(Error::LeaderNotFound);
+            }
+            if began.elapsed() > timeout {
+                return Err(Error::NotReady);
+            }
+            sleep(SETTINGS_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     async fn confirm_leadership(&self, timeout: Duration) -> Result<(), Error> {
@@ -258,7 +283,7 @@ impl Consistency {
             let waiting = async {
                 let _ = self.raft.wait_applied(self.ready_at.map(|last| last.index), timeout).await;
                 while self.awaits_settings() {
-                    tokio::time::sleep(Duration::from_millis(1)).await;
+                    sleep(SETTINGS_POLL_INTERVAL).await;
                 }
             };
             let _ = Box::pin(tokio::time::timeout(timeout, waiting)).await;

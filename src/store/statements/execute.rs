@@ -12,7 +12,6 @@ use super::backlog::Shape;
 use super::consistency::Consistency;
 use super::memory;
 use super::proposer::{Proposer, Sender};
-use crate::membership::format_version::FormatVersion;
 use crate::upkeep::damage::Damage;
 use crate::upkeep::free_space::FreeSpace;
 use crate::{Error, Store};
@@ -57,7 +56,6 @@ pub(crate) struct Executor {
     pub(crate) machine: Lane<Machine>,
     pub(crate) observed: Arc<Mutex<Observed>>,
     pub(crate) free_space: Arc<FreeSpace>,
-    pub(crate) format_version: Arc<FormatVersion>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) consistency: Arc<Consistency>,
     pub(crate) damage: Arc<Damage>,
@@ -94,7 +92,7 @@ impl Executor {
         let _turn = self.proposer.write_lock.share_or_fail(sender.busy_timeout).await?;
         let admission = self.proposer.enqueue(Some(Shape::of(&request.statements))).await?;
         let mut limits = self.proposer.limits(request.statements.size(), db_timeout)?;
-        limits.rows_bytes = memory::for_rows(self.proposer.options.memory, self.format_version.current());
+        limits.rows_bytes = memory::for_rows(self.proposer.options.memory);
         let proposed = self.proposer.propose_for(sender, kind(request), limits).await?;
         if let Response::Executed(executed) = &proposed.response
             && let Some(cost) =

@@ -7,7 +7,7 @@
 
 use rqlite_db::read_memory::Limits;
 
-/// Maximum number of bytes that a statement may hold in large values. Older versions always use this limit.
+/// Maximum number of bytes that a statement may hold in large values.
 const STATEMENT_BYTES_MAX: u64 = 512 << 20;
 
 /// Lower bound of a statement's limit, however little memory there is.
@@ -26,14 +26,8 @@ const TRANSFER_BYTES: u64 = 32 << 20;
 /// Lower bound of the limit on the bytes of rows that a log entry may return.
 const ROWS_BYTES_MIN: u64 = 4 << 20;
 
-/// The first format version whose entries may have a limit for their rows.
-const ROWS_FORMAT_VERSION_MIN: u32 = 8;
-
 /// What a node needs for itself, whatever a statement does.
 const NODE_BYTES: u64 = 150 << 20;
-
-/// The first format version whose entries carry a memory limit for their statements.
-pub(crate) const FORMAT_VERSION_MIN: u32 = 2;
 
 /// Returns how many bytes a statement may hold in large values on a node with this much `memory`. What SQLite and the
 /// server derive from these values takes the same amount again. The node needs the rest for reads and for itself.
@@ -51,18 +45,13 @@ pub(crate) fn for_preparing(agreed: u64, memory: u64) -> usize {
     usize::try_from(bytes).unwrap_or(usize::MAX)
 }
 
-/// Returns how many bytes of rows an entry may return if a node with this much `memory` proposes it, in a cluster with
-/// this format `version`. 0 stands for the fixed limit of older versions.
+/// Returns how many bytes of rows an entry may return if a node with this much `memory` proposes it.
 ///
 /// The rows exist only after the entry is committed, when it is too late to refuse the entry for lack of memory. The
 /// entry itself therefore carries the limit, and all nodes roll back a statement that exceeds it. The limit leaves room
 /// for the copies that a response needs, and for the results of other entries that are in flight at the same time.
-pub(crate) fn for_rows(memory: u64, version: u32) -> u64 {
-    if version < ROWS_FORMAT_VERSION_MIN {
-        0
-    } else {
-        (memory.saturating_sub(NODE_BYTES) / 12).max(ROWS_BYTES_MIN) >> 20 << 20
-    }
+pub(crate) fn for_rows(memory: u64) -> u64 {
+    (memory.saturating_sub(NODE_BYTES) / 12).max(ROWS_BYTES_MIN) >> 20 << 20
 }
 
 /// Returns how many backups and loads may run at the same time on a node with this much `memory`.
@@ -115,9 +104,8 @@ mod tests {
     }
 
     #[test]
-    fn rows_are_limited_once_all_nodes_know_the_limit() {
-        assert_eq!([128 << 20, 512 << 20, 1 << 30].map(|memory| for_rows(memory, 8) >> 20), [4, 30, 72]);
-        assert_eq!(for_rows(128 << 20, 7), 0);
+    fn the_rows_of_an_entry_may_hold_a_twelfth() {
+        assert_eq!([128 << 20, 512 << 20, 1 << 30].map(|memory| for_rows(memory) >> 20), [4, 30, 72]);
     }
 
     #[test]

@@ -15,6 +15,7 @@ use crate::Error;
 use crate::leadership::role::Leadership;
 use crate::membership::members::Members;
 use crate::upkeep::free_space::{Allowance, FreeSpace};
+use rqlite_base::format_version::OLDEST;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{Event, World};
 use rqlite_db::budget::{STATEMENT_STEPS, STEPS_PER_MS};
@@ -107,7 +108,7 @@ impl Proposer {
             kind,
             Kind::Barrier(_) | Kind::LoadBegin(_) | Kind::LoadChunk(_) | Kind::LoadCommit(_) | Kind::Boot(_)
         );
-        let is_exempt = is_preparation || needs_no_database && self.has_only_abandoned();
+        let is_exempt = is_preparation || needs_no_database && self.has_only_abandoned() && self.has_writable_format();
         if !is_exempt && !self.is_prepared().await {
             return Err(Error::LeaderNotFound);
         }
@@ -160,14 +161,16 @@ impl Proposer {
         }
     }
 
-    /// Whether this leader is ready for writes: the cluster requires this node's SQLite, and records changes if this
-    /// node is to deliver them. A newly elected leader needs a moment to set that up, so this function waits. Otherwise
-    /// the first writes of a new cluster would ignore `-fk`, and their changes wouldn't be recorded.
+    /// Whether this leader is ready for writes: the cluster requires this node's SQLite, has a format version that this
+    /// node writes, and records changes if this node is to deliver them. A newly elected leader needs a moment to set
+    /// that up, so this function waits. Otherwise the first writes of a new cluster would ignore `-fk`, and their
+    /// changes wouldn't be recorded.
     async fn is_prepared(&self) -> bool {
         let began = Instant::now();
         loop {
             let captures = self.observed.lock().captures;
-            if self.applies_all_entries() && (captures || !self.options.delivers_changes) {
+            if self.applies_all_entries() && self.has_writable_format() && (captures || !self.options.delivers_changes)
+            {
                 return true;
             }
             if began.elapsed() > PREPARE_TIMEOUT || !self.leadership.is_leader() {
@@ -175,6 +178,12 @@ impl Proposer {
             }
             sleep(Duration::from_millis(1)).await;
         }
+    }
+
+    /// Whether the cluster's format version is one that this program writes. That of a new cluster, and of the data of
+    /// an old release, is lower until the first leader has raised it.
+    pub(crate) fn has_writable_format(&self) -> bool {
+        self.observed.lock().format_version >= OLDEST
     }
 
     /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has skipped no entry.
@@ -272,7 +281,8 @@ impl Proposer {
         super::memory::for_preparing(self.statement_bytes(), self.options.memory)
     }
 
-    /// Returns how much memory each statement of a new entry may hold. 0 stands for the fixed limit of older versions.
+    /// Returns how much memory each statement of a new entry may hold. 0 stands for a fixed limit, until the
+    /// voters have agreed on one.
     pub(crate) fn statement_bytes(&self) -> u64 {
         self.observed.lock().statement_bytes
     }

@@ -13,31 +13,17 @@ use rqlite_db::command::{Execute, Kind};
 use rqlite_db::execute::Executed;
 use rqlite_db::read_memory::Share;
 
-/// The first format version whose entries carry the state of a stream.
-const FORMAT_VERSION_MIN: u32 = 5;
-
 /// How far back the log is searched for a request that may have been sent before.
 const REPEAT_WINDOW: Duration = Duration::from_secs(300);
 
 impl Store {
-    /// Whether the cluster's format version lets log entries carry the state of a stream.
-    pub async fn logs_streams(&self) -> Result<bool, Error> {
-        let version = &self.parts.format_version;
-        if version.current() >= FORMAT_VERSION_MIN {
-            return Ok(true);
-        }
-        // A new leader may not yet have applied the entry that raised the version.
-        self.parts.consistency.wait_until_readable(ConsistencyLevel::Weak, READ_TIMEOUT).await?;
-        version.is_at_least(FORMAT_VERSION_MIN).await
-    }
-
     /// Whether the cluster enforces foreign keys in requests that don't come from a stream.
     pub async fn has_foreign_keys(&self) -> Result<bool, Error> {
         self.parts.consistency.wait_until_readable(ConsistencyLevel::None, READ_TIMEOUT).await?;
         Ok(self.parts.observed.lock().foreign_keys)
     }
 
-    /// Whether a new stream enforces foreign keys, provided that [entries have its state](Store::logs_streams).
+    /// Whether a new stream enforces foreign keys.
     pub async fn streams_have_foreign_keys(&self) -> Result<bool, Error> {
         Ok(self.has_foreign_keys().await? || self.parts.settings.stream_foreign_keys())
     }

@@ -14,7 +14,6 @@ use super::write_lock::Hold;
 use crate::Error;
 use crate::leadership::gate::Pass;
 use crate::leadership::role::Leadership;
-use crate::membership::format_version::FormatVersion;
 use crate::past::writes::{AppliedLog, Outcome};
 use crate::upkeep::damage::Damage;
 use crate::upkeep::free_space::FreeSpace;
@@ -23,13 +22,11 @@ use rqlite_db::SqlError;
 use rqlite_db::command::writes::Write;
 use rqlite_db::command::{self, Author, Kind, RowCounts, Step, StreamState};
 use rqlite_db::execute::Executed;
-use rqlite_db::outcome::UNORDERED;
 use rqlite_db::read_memory::Share;
 use rqlite_db::readers::Readers;
 use rqlite_db::session::{AbortReason, Description, Session, SessionOptions, Start, StepResponse, Stepped};
 use rqlite_db::stream_settings::BUSY_TIMEOUT;
 use rqlite_raft::machine::Response;
-use rqlite_raft::machine::transaction::FORMAT_VERSION_MIN;
 use rqlite_raft::observed::Observed;
 
 /// How long a new transaction waits until this node is allowed to answer reads.
@@ -39,12 +36,6 @@ pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// three more for a new connection.
 const FORWARDING_ROUND_TRIPS: u32 = 4;
 
-/// The first format version in which the digest of a step's result includes the order of its rows.
-const ROW_ORDER_FORMAT_VERSION: u32 = 4;
-
-/// The first format version in which a step can have reserved rowids.
-const RESERVED_ROWIDS_FORMAT_VERSION: u32 = 8;
-
 /// A running transaction. Dropping it ends it.
 pub struct Transaction {
     transactions: Arc<Transactions>,
@@ -53,7 +44,7 @@ pub struct Transaction {
     /// The term in which the transaction began. It can be committed only in that term, because a later leader may have
     /// told its client that it was aborted.
     term: u64,
-    stream: Option<StreamState>,
+    stream: StreamState,
     locking: Locking,
     hold: Option<Hold>,
     _pass: Pass,
@@ -75,8 +66,7 @@ pub enum Locking {
 /// How a transaction begins.
 pub struct Begin {
     pub locking: Locking,
-    /// `None` if the cluster's format version doesn't support the state of streams.
-    pub stream: Option<StreamState>,
+    pub stream: StreamState,
     pub busy_timeout: Option<Duration>,
     pub memory: Arc<Share>,
     /// The request's pass for the [gate](crate::leadership::gate), if it has one. Otherwise the transaction waits for a
@@ -128,7 +118,6 @@ pub struct Transactions {
     pub(crate) observed: Arc<Mutex<Observed>>,
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) leadership: Arc<Leadership>,
-    pub(crate) format_version: Arc<FormatVersion>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) consistency: Arc<Consistency>,
     pub(crate) log: Arc<AppliedLog>,
@@ -139,12 +128,9 @@ impl Transactions {
     /// Begins a transaction. It sees everything that is acknowledged before its first read. Only the leader can do
     /// this.
     ///
-    /// Errors: [`Error::TransactionsNotReady`]; [`Error::Sql`] after the busy timeout; those of [`Store::query`].
+    /// Errors: [`Error::Sql`] after the busy timeout; those of [`Store::query`].
     pub async fn begin(self: &Arc<Self>, begin: Begin) -> Result<Transaction, Error> {
         let Begin { locking, stream, busy_timeout, memory, pass } = begin;
-        if stream.is_none() && !self.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
-            return Err(Error::TransactionsNotReady);
-        }
         // The pass is taken after the lock, so that a transfer of leadership doesn't wait for transactions that haven't
         // begun.
         let (hold, pass) = loop {
@@ -166,10 +152,8 @@ impl Transactions {
         let mut seed = [0; 16];
         self.world.entropy.fill(&mut seed);
         let limits = self.proposer.statement_limits();
-        let foreign_keys = stream.map_or_else(|| self.observed.lock().foreign_keys, |stream| stream.foreign_keys);
-        let start = Start { foreign_keys, stream };
-        let reserves_rowids =
-            locking == Locking::Never && self.format_version.current() >= RESERVED_ROWIDS_FORMAT_VERSION;
+        let start = Start { foreign_keys: stream.foreign_keys, stream: Some(stream) };
+        let reserves_rowids = locking == Locking::Never;
         let session =
             self.readers.begin(SessionOptions { time_ms: self.now_ms(), seed, limits, start, reserves_rowids, memory });
         Ok(Transaction {
@@ -238,7 +222,7 @@ impl Transactions {
     async fn commit(
         &self,
         sender: Sender<'_>,
-        mut transaction: command::Transaction,
+        transaction: command::Transaction,
         term: u64,
     ) -> Result<Executed, Error> {
         if self.free_space.is_full() {
@@ -246,10 +230,6 @@ impl Transactions {
         }
         if self.damage.is_damaged() {
             return Err(Error::NotReady);
-        }
-        if self.format_version.current() < ROW_ORDER_FORMAT_VERSION {
-            // An older node would treat the longer digests as a conflict, and diverge from the other nodes.
-            transaction.steps.iter_mut().for_each(|step| step.outcome.truncate(UNORDERED));
         }
         let admission = self.proposer.enqueue(None).await?;
         let limits = self.proposer.limits(transaction.encoded_len(), None)?;
@@ -318,16 +298,11 @@ impl Transaction {
         busy_timeout: Option<Duration>,
     ) -> Result<Result<StepResponse, SqlError>, Error> {
         self.hold.iter().for_each(Hold::resume);
-        if self.stream.is_none() {
-            // Older versions would ignore these two fields.
-            step.hides_rows = false;
-            step.hides_counts = false;
-        }
         // Allow writing at once if possible. Otherwise SQLite stops the first write when it asks for its lock, and the
         // statement has to run a second time.
         let mut may_write = looks_like_write && refusal.is_none() && self.locking != Locking::AtFirstWrite;
         loop {
-            step.time_ms = self.stream.map_or(0, |_| self.transactions.now_ms());
+            step.time_ms = self.transactions.now_ms();
             let stepped =
                 self.reading(async |session, last_change| session.run(step, may_write, last_change).await).await?;
             step = match stepped {
@@ -404,7 +379,7 @@ impl Transaction {
         };
         let _committing = self.session.begin_commit(&mut transaction).await;
         let _turn = if has_lock { None } else { self.transactions.proposer.write_lock.share().await };
-        let stream = self.stream.map(|stream| StreamState { request, ..stream });
+        let stream = Some(StreamState { request, ..self.stream });
         let sender = Sender { stream, writes: Some(writes), ..Some(&author).into() };
         Ok(self.transactions.commit(sender, transaction, self.term).await?.row_counts.pop())
     }

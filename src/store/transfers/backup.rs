@@ -139,11 +139,6 @@ impl Backups {
     /// Errors: [`Error::LeaderNotFound`]; [`Error::NotReady`]; after the timeout [`Error::LoadInProgress`] or
     ///         [`Error::TooBusy`]; [`Error::LeadershipLost`] if another leader has written before the backup could begin.
     pub async fn backup(&self, options: Options) -> Result<Backup, Error> {
-        Ok(self.backup_with_state(options).await?.0)
-    }
-
-    /// Like [`Backups::backup`], and also returns the replicated state that belongs to the database.
-    pub(crate) async fn backup_with_state(&self, options: Options) -> Result<(Backup, Applied), Error> {
         let deadline = Instant::now() + options.timeout;
         let of_standby = self.consistency.standby_basis();
         let term = if options.noleader || of_standby.is_some() {
@@ -164,7 +159,7 @@ impl Backups {
         }
         let producer = self.producer(&self.world, pin, options.format).await?;
         let backup = Backup::new(self, &self.world, producer, options.compress, running);
-        Ok((Backup { index: index.unwrap_or(0), term, ..backup }, applied))
+        Ok(Backup { index: index.unwrap_or(0), term, ..backup })
     }
 
     /// Starts a backup of a database file other than the node's own. The file must not change, and `source` keeps it
@@ -219,8 +214,8 @@ impl Backups {
         checking.await
     }
 
-    /// Writes `pieces` to a temporary file, which is then read like a backup. This is used for another node's backup
-    /// whose size must be known before it is forwarded, and for the rows of a cursor that can't be sent yet.
+    /// Writes `pieces` to a temporary file, which is then read like a backup. This is used for the rows of a cursor
+    /// that can't be sent yet.
     pub async fn spool(&self, pieces: impl Stream<Item = io::Result<Bytes>>) -> io::Result<Backup> {
         let running = self.pins.begin_backup();
         let disk = self.world.disk.clone();

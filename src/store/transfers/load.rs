@@ -230,8 +230,7 @@ impl Loads {
         // A commit with `unchanged_since` can be refused. It would then repair nothing, and leave no state to back up.
         let is_replacement = received.content == LoadContent::Database && unchanged_since.is_none();
         received.is_archived_as_base = is_replacement
-            && (received.length >= BASE_BACKUP_BYTES || self.world.chaos.should_inject("history: a load as a base"))
-            && self.archive.has_runs().await?;
+            && (received.length >= BASE_BACKUP_BYTES || self.world.chaos.should_inject("history: a load as a base"));
         let load_id = self.stage(file, &received).await?;
         let next_change_after_repair = self.next_change_if_abandoned().filter(|_| is_replacement);
         if next_change_after_repair.is_some() && self.damage.has_sound_voter() {

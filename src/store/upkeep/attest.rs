@@ -22,16 +22,14 @@ use tokio::time::{Instant, sleep, timeout};
 use super::damage::Damage;
 use super::schedule::{Duty, Outcome, Progress, Schedule, Worker};
 use crate::leadership::role::Leadership;
-use crate::membership::format_version::FormatVersion;
 use crate::membership::members::{Member, Members};
 use crate::statements::proposer::Proposer;
 use crate::{Error, Store};
-use rqlite_base::format_version;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{UnixTime, World};
 use rqlite_db::command::{Distrust, DutyRecord, Inspect, Kind};
 use rqlite_raft::Raft;
-use rqlite_raft::attestation::{Attestation, Digest, FORMAT_VERSION_MIN, Findings, IndexedDigest};
+use rqlite_raft::attestation::{Attestation, Digest, Findings, IndexedDigest};
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::machine::Response;
 use rqlite_raft::observed::{DatabaseCondition, Observed};
@@ -126,7 +124,6 @@ pub struct Attester {
     pub(crate) observed: Arc<Mutex<Observed>>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
-    pub(crate) format_version: Arc<FormatVersion>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) damage: Arc<Damage>,
     pub(crate) schedule: Arc<Schedule>,
@@ -209,7 +206,7 @@ impl Attester {
     /// A report counts only if its node had applied an entry after the index `before`. An older report may describe a
     /// database that has been repaired since.
     fn damage_anywhere(&self, before: u64) -> Option<String> {
-        let counts = |report: Report| report.is_damaged && report.applied.is_none_or(|applied| applied > before);
+        let counts = |report: Report| report.is_damaged && report.applied > before;
         let is_damaged = |id: &String| self.raft.network.reports.of(id).is_some_and(counts);
         let other = || self.members.others().map(|member| member.id).find(is_damaged);
         let of_other = |id| format!("a page of node {id} fails its checksum; the log of that node says more");
@@ -219,10 +216,6 @@ impl Attester {
     /// Adds at most so many `pieces` of the database to the digests, beginning with the page `from`. Returns the index
     /// of the last entry, and the next page if there is one.
     async fn inspect(&self, from: u32, pieces: usize) -> Result<(u64, Option<u32>), Error> {
-        // An older release would stop at an `Inspect` entry, which it doesn't know.
-        if !self.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
-            return Err(Error::AttestationNotReady(format_version::release(FORMAT_VERSION_MIN)));
-        }
         let mut next = Some(from);
         let mut last = 0;
         for _ in 0..pieces {

@@ -150,7 +150,7 @@ impl Schedule {
         let Offered { worker, since, .. } = self.offers.lock().get(&duty)?.clone();
         let interval = worker.interval(duty)?;
         let began_ms = match self.observed.lock().times.scheduled_ms {
-            // The cluster still has members of an earlier release.
+            // The cluster began with a takeover, or hasn't applied its first settings yet.
             0 => self.world.clock.now().as_millis().saturating_sub(since.elapsed().as_millis() as u64),
             began_ms => began_ms,
         };

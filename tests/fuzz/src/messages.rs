@@ -11,6 +11,7 @@ use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
 use prost::Message;
 use rqlite::command::{Command, Execute};
+use rqlite::format_version::LATEST;
 use rqlite::peer::server::{Server, Service, serve};
 use rqlite::peer::{Client, Connection, Error, Hello, Identity, Purpose};
 use rqlite::raft::applied::Applied;
@@ -30,7 +31,8 @@ pub fn run(bytes: &[u8]) {
     RUNTIME.block_on(runtime::scope(1, async {
         let (done, is_done) = oneshot::channel();
         let caller = Caller { sent: Cursor::new(bytes.to_vec()), _done: done };
-        let identity = Identity::new(Hello { node_id: "n1".into(), ..Hello::default() }, Arc::default());
+        let hello = Hello { node_id: "n1".into(), format_version: LATEST, ..Hello::default() };
+        let identity = Identity::new(hello, Arc::default());
         let client = Client::new(Arc::new(Nowhere), Arc::new(identity), Arc::default(), Default::default());
         let decoder: Arc<dyn Service> = Arc::new(Decoder);
         let services = BTreeMap::from([(Purpose::Raft, decoder.clone()), (Purpose::Cluster, decoder)]);

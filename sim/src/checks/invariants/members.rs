@@ -1,8 +1,7 @@
 //! The cluster makes no change that its members aren't ready for:
 //!
 //! - a member becomes a voter only after it has received a part of the log;
-//! - the format version rises only when all members know the new version, or when no member can apply the log with
-//!   the old SQLite any more;
+//! - the format version rises only when all members know the new version;
 //! - the first election after a recovery with `peers.json` waits for all recovered nodes;
 //! - an unresponsive member is reaped (removed by the leader) only after the whole timeout;
 //! - a node that reports that it has left the cluster is no longer a member.
@@ -12,8 +11,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use prost::Message;
-use rqlite::db::command::{Command, Kind, chooses_database};
 use rqlite::raft::applied::Applied;
 
 use crate::checks::operations::Index;
@@ -37,8 +34,6 @@ pub struct Members {
     /// The newest entry that is known to be committed, and the members after it. That can be ahead of `newest`, because
     /// a leader with a damaged database or with another SQLite commits entries without showing its state.
     committed: (Index, BTreeSet<String>),
-    /// The index and the term of each `Recompute`, with which the format version may rise at once.
-    recomputes: BTreeSet<(Index, u64)>,
 }
 
 impl Members {
@@ -47,15 +42,6 @@ impl Members {
             self.by_name.insert(name.into(), Member::default());
         }
         self.by_name.get_mut(name).expect("it is there now")
-    }
-
-    /// Notes an entry that a node has appended to its log.
-    pub fn append(&mut self, node: &str, entry: (Index, u64), command: &[u8]) {
-        self.of(node).has_entries = true;
-        let is_recompute = |command: Command| matches!(command.kind, Some(Kind::Recompute(_)));
-        if chooses_database(command) && Command::decode(command).is_ok_and(is_recompute) {
-            self.recomputes.insert(entry);
-        }
     }
 
     /// Notes that the entry at `index` is committed, and that the members after it are `ids`.
@@ -85,10 +71,8 @@ impl Members {
             let Some(member) = self.by_name.get(id.as_str()) else { continue };
             let risen = now.format_version;
             let known = member.format_version;
-            let is_recompute =
-                now.last_applied.is_some_and(|id| self.recomputes.contains(&(id.index, id.leader_id.term)));
             ensure!(
-                risen == before.format_version || risen <= known || is_recompute,
+                risen == before.format_version || risen <= known,
                 "members: the format version rises to {risen}, but {id} knows only {known}"
             );
             let votes = [old, now.membership.membership()].map(|members| members.voter_ids().any(|voter| voter == *id));
@@ -144,13 +128,10 @@ mod tests {
         members.check(state(1, &["a"], 2)).unwrap();
         assert!(members.check(state(2, &["a"], 3)).unwrap_err().contains("b knows only 2"));
         assert!(members.check(state(3, &["a", "b"], 3)).unwrap_err().contains("b gets a vote"));
-        let recompute = Command { kind: Some(Kind::Recompute(Default::default())), ..Command::default() };
-        members.append("a", (4, 1), &recompute.encode_to_vec());
-        members.check(state(4, &["a", "b"], 4)).unwrap();
         assert!(members.check_left("b").is_err() && members.check_left("c").is_ok());
         // A committed removal counts before any node shows it, and an older state doesn't take it back.
         members.commit(6, ["a"].into_iter());
-        members.check(state(5, &["a", "b"], 4)).unwrap();
+        members.check(state(4, &["a", "b"], 3)).unwrap();
         assert!(members.check_left("b").is_ok() && members.check_left("a").is_err());
         members.of("b").is_to_recover = true;
         assert!(members.check_election("a").is_err());

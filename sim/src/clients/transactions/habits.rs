@@ -13,8 +13,7 @@ use crate::database::ops::{OpId, append};
 use crate::database::schema::FAILING;
 
 impl Caller<'_> {
-    /// Checks a random one of these patterns. Returns `None` if there was no answer, or if the cluster has nodes with
-    /// an older version.
+    /// Checks a random one of these patterns. Returns `None` if there was no answer.
     pub(super) async fn habit(&mut self) -> Option<()> {
         self.run("SELECT last_insert_rowid()").await?.ok()?;
         let op = self.shared.history().next_id();

@@ -2,6 +2,7 @@
 
 use std::ops::RangeInclusive;
 
+use rqlite::format_version::OLDEST;
 use rqlite::raft::applied::Applied;
 use rqlite::world::{Clock, Event, LeaseTerm, Look, Origin};
 use tokio::runtime::Handle;
@@ -16,10 +17,6 @@ use crate::random::Random;
 use crate::world::chaos::Observer;
 use crate::world::clock;
 use crate::world::trace::{HASH_START, fold};
-
-/// The highest format version that nodes know before their upgrade. The features of each later version are enabled only
-/// once the cluster has raised its format version, so an upgrade from this version tests all of these transitions.
-const OLD_FORMAT_VERSION: u32 = 2;
 
 impl Machine {
     /// Runs the SQL of [`Machine::spoil`] if that is due. Returns whether the node's data is deliberately corrupt.
@@ -54,13 +51,10 @@ impl Machine {
         *known = self.known_format_version(&self.state()).max(*known);
     }
 
-    /// Returns the highest format version that the node's process knows.
+    /// Returns the highest format version that the node's process knows. Before its upgrade, that is the version of the
+    /// previous release.
     fn known_format_version(&self, state: &ProcessState) -> u32 {
-        if self.options.cluster.begins_old && !state.is_upgraded {
-            OLD_FORMAT_VERSION
-        } else {
-            self.options.version.format
-        }
+        if self.options.cluster.begins_old && !state.is_upgraded { OLDEST } else { self.options.version.format }
     }
 }
 

@@ -49,15 +49,10 @@ const SIZE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const BACKOFF_FACTOR: u32 = 10;
 pub const FIRST_BACKOFF_FACTOR: u32 = 1;
 
-/// A base backup of pages is made early once the entries since the last one took this many seconds to apply, or had
+/// A base backup is made early once the entries since the last one took this many seconds to apply, or had
 /// this many bytes. This limits how much a time-travel query has to replay.
 const APPLYING_MAX: f64 = 60.0;
 const COMMAND_BYTES_MAX: u64 = 256 << 20;
-
-/// A whole base backup (a single object, as before format version 6) is due after this time if the database has
-/// changed, or after entries that took this many seconds to apply.
-const WHOLE_AGE_MAX: Duration = Duration::from_secs(24 * 3600);
-const WHOLE_APPLYING_MAX: f64 = 3600.0;
 
 /// Writes the log archive.
 pub type Archiver = Publisher<LogArchive>;
@@ -469,11 +464,7 @@ impl Archiver {
         let work = self.work();
         let seconds = work.seconds - at.work.seconds;
         let bytes = work.command_bytes - at.work.command_bytes;
-        let is_due = if self.store.archive().has_paged_bases() {
-            age >= self.job.settings.base_every || seconds >= APPLYING_MAX || bytes >= COMMAND_BYTES_MAX
-        } else {
-            age >= WHOLE_AGE_MAX || seconds >= WHOLE_APPLYING_MAX
-        };
+        let is_due = age >= self.job.settings.base_every || seconds >= APPLYING_MAX || bytes >= COMMAND_BYTES_MAX;
         progress.changed > at.base.index && (is_due || self.world.chaos.should_inject("history: another base"))
     }
 

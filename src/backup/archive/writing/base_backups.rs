@@ -22,15 +22,11 @@ use crate::leader::round_error::RoundError;
 use crate::manifest::keeper::{Known, OwnBase, OwnTimeline};
 use rqlite_base::world::{Event, UnixTime};
 use rqlite_db::page_set::PageSet;
-use rqlite_objects::{Bucket, Labels, Location};
+use rqlite_objects::{Bucket, Location};
 use rqlite_store::Error;
-use rqlite_store::archive::{ArchiveProgress, BaseBackup, BaseContent, BasePages, may_be_fetched_later};
-use rqlite_store::backup::Backup;
+use rqlite_store::archive::{ArchiveProgress, BaseBackup, BasePages, may_be_fetched_later};
 use rqlite_store::points::{DatedEntry, EntryId, TimelineEntry};
 use rqlite_store::timeline::TimelineState;
-
-/// Label that identifies the upload of a base backup.
-const UPLOAD: &str = "rqlite-upload";
 
 /// How often an upload checks whether an earlier leader has completed its base backup.
 const OVERTAKEN_CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -289,7 +285,7 @@ impl Archiver {
         bucket: &dyn Bucket,
         at: &mut TimelineCursor,
         mut base: BaseBackup,
-        backup: BaseContent,
+        backup: BasePages,
         memory: &mut Option<LastPages>,
     ) -> Result<(), RoundError> {
         base.previous = at.previous.clone();
@@ -320,7 +316,7 @@ impl Archiver {
         bucket: &dyn Bucket,
         directory: &str,
         base: &BaseBackup,
-        content: BaseContent,
+        pages: BasePages,
         mut purpose: Purpose<'_>,
         memory: &mut Option<LastPages>,
     ) -> Result<String, RoundError> {
@@ -329,36 +325,7 @@ impl Archiver {
         // never begun. All timelines of this cluster are therefore swept.
         let all = directory.trim_end_matches('/').rsplit_once('/').map_or(directory, |(all, _)| all);
         sweep(bucket, &format!("{all}/"), self.world.clock.now()).await;
-        match content {
-            BaseContent::Whole(backup) => self.upload_whole(bucket, directory, base, *backup, &mut purpose).await,
-            BaseContent::Pages(pages) => {
-                Box::pin(self.upload_pages(bucket, directory, base, pages, &mut purpose, memory)).await
-            }
-        }
-    }
-
-    async fn upload_whole(
-        &self,
-        bucket: &dyn Bucket,
-        directory: &str,
-        base: &BaseBackup,
-        mut backup: Backup,
-        purpose: &mut Purpose<'_>,
-    ) -> Result<String, RoundError> {
-        let name = timelines::base_name(directory, base.index);
-        let labels = Labels::from([(UPLOAD.into(), format!("{:016x}", self.world.entropy.next_u64()))]);
-        let background = self.background_bucket()?;
-        let mut upload = self.create(&*background, &name, labels, self.store.db_size().await).await?;
-        let written = async {
-            let mut attended = Attended { logged: Instant::now(), checked: Instant::now() };
-            upload.push(timelines::head(base)).await?;
-            while let Some(piece) = backup.next().await? {
-                self.attend_during(upload.push(piece), bucket, base, purpose, &mut attended).await??;
-            }
-            self.check_timeline(base).await
-        };
-        let written = written.await;
-        upload.finish(written).await.map(|()| name)
+        Box::pin(self.upload_pages(bucket, directory, base, pages, &mut purpose, memory)).await
     }
 
     async fn upload_pages(
@@ -438,7 +405,7 @@ impl Archiver {
         }
         let (root, predecessor, _transfer) = upload.finish(base).await?;
         let name = timelines::root_name(directory, base);
-        let mut pending = self.create(&*objects, &name, Labels::new(), root.len() as u64).await?;
+        let mut pending = self.create(&*objects, &name, root.len() as u64).await?;
         let pushed = pending.push(root).await;
         match pending.finish(pushed).await {
             Ok(()) => {

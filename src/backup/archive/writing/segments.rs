@@ -133,7 +133,7 @@ impl Archiver {
         let name = timelines::segment_name(&at.directory, at.next);
         let mut digest = self.store.archive().digest_from(upto);
         let mut entries = self.store.archive().archived(at.next, upto).await;
-        let mut upload = self.create(bucket, &name, Labels::new(), SEGMENT_BYTES as u64).await?;
+        let mut upload = self.create(bucket, &name, SEGMENT_BYTES as u64).await?;
         let lane = Lane::start(&*self.world.lanes, "archive", timelines::segment_encoder(at.number));
         let written = async {
             let mut buffer = Vec::new();
@@ -181,13 +181,12 @@ impl Archiver {
         &self,
         bucket: &'a dyn Bucket,
         name: &str,
-        labels: Labels,
         size: u64,
     ) -> Result<PendingObject<'a>, RoundError> {
         if bucket.head(name).await?.is_some() {
             return Err(objects::Error::Changed.into());
         }
-        Ok(PendingObject::begin(bucket, name, labels, None, self.capabilities(), size).await?)
+        Ok(PendingObject::begin(bucket, name, Labels::new(), None, self.capabilities(), size).await?)
     }
 
     /// Fails if another node leads by now.

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream;
+use hyper::Version;
 use hyper::header::{CONTENT_LENGTH, HeaderName, HeaderValue};
-use hyper::{StatusCode, Version};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::{Body, Call, Failure, Params, Response};
@@ -20,7 +20,7 @@ use crate::middleware::proxy;
 use crate::requests::params::{Forwarding, Kind, parameters, value};
 use crate::responses::error::cause;
 use crate::responses::response;
-use rqlite_cluster::body::{of_length, pieces};
+use rqlite_cluster::body::of_length;
 use rqlite_db::backup::Format;
 use rqlite_store::backup::{Backup, Options};
 
@@ -76,7 +76,7 @@ pub(crate) async fn present(call: Call, Params(wanted): Params<Wanted>) -> Resul
     let Wanted { compress, noleader, forwarding, .. } = wanted;
     let format = format(&wanted)?;
     if !noleader && let Some(response) = proxy::forward_read(&call, forwarding, Bytes::new(), &|| true).await? {
-        return relay(&call, response).await;
+        return Ok(relay(response));
     }
     let transfer = call.transfer_permit()?;
     let options = Options { format, compress, noleader, timeout: forwarding.timeout.or_default() };
@@ -101,12 +101,7 @@ pub(crate) async fn past(call: Call, Params(Past { at, wanted }): Params<Past>) 
         && time_travel::needs_leader(&call, &point)
         && let Some(response) = proxy::forward_patiently(&call, wanted.forwarding, Bytes::new()).await?
     {
-        if response.status() == StatusCode::OK && !response.headers().contains_key(AT) {
-            return Err(Failure::Internal(cause(
-                "the leader runs an older version, which can't back up a recovery point",
-            )));
-        }
-        return relay(&call, response).await;
+        return Ok(relay(response));
     }
     let copy = time_travel::database_at(&call, point, wanted.forwarding.timeout).await?;
     let name = HeaderValue::try_from(copy.point.name()).map_err(|error| Failure::Internal(cause(error)))?;
@@ -147,19 +142,10 @@ fn format(wanted: &Wanted) -> Result<Format, Failure> {
     }
 }
 
-/// Relays the leader's response. A leader of an older version never sends a Content-Length. For an HTTP/1.0 client,
-/// this node then spools the backup to disk first, to learn its length.
-async fn relay(call: &Call, response: Response) -> Result<Response, Failure> {
+/// Relays the leader's response. The leader knows the client's HTTP version, and sends a length where one is needed.
+fn relay(response: Response) -> Response {
     let length = response.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
-    if length.is_some() || call.version != Version::HTTP_10 || response.status() != StatusCode::OK {
-        return Ok(with_length(response, length));
-    }
-    let transfer = call.transfer_permit()?;
-    let (head, body) = response.into_parts();
-    let spooled = warn_if_slow(call.store()?.backups().spool(pieces(body))).await;
-    let backup = spooled.map_err(|error| Failure::Spool(cause(error)))?;
-    let size = backup.size;
-    Ok(with_length(Response::from_parts(head, Body::from_stream(chunks(backup, transfer))), size))
+    with_length(response, length)
 }
 
 /// Waits for `measuring`, which determines the length of a backup. If that takes long, logs a warning that explains why

@@ -1,8 +1,7 @@
 //! POST /console/table: parses a CSV, JSON or Excel file for the console, which has no parser of its own.
 //!
 //! Without the parameter `table`, the response is a preview. With it, the rows are imported, and the response is the
-//! same as for `/db/load`. This node converts the file to SQL text and sends an ordinary load, so the import also works
-//! if the leader runs an older version.
+//! same as for `/db/load`. This node converts the file to SQL text and sends an ordinary load.
 
 use hyper::header::{CONTENT_LENGTH, CONTENT_TYPE, HeaderValue};
 use hyper::{StatusCode, Uri};
@@ -23,8 +22,6 @@ parameters! {
         /// The columns of the table if it exists, as a JSON array. Each has the name, type, notnull and hidden of
         /// `PRAGMA table_xinfo`.
         columns: Option<String>,
-        /// In place of `columns`: the names of the table's text columns, and an empty string for each other one.
-        texts: Option<String>,
         /// How the file is read.
         options: String,
         results: crate::requests::params::Options,
@@ -34,7 +31,7 @@ parameters! {
 
 pub(crate) async fn handle(call: Call, Params(params): Params<Table>, body: Body) -> Result<Response, Failure> {
     let options = options(&params.options).map_err(Failure::invalid)?;
-    let options = Options { table: targets(params.columns.as_deref(), params.texts.as_deref())?, ..options };
+    let options = Options { table: targets(params.columns.as_deref().unwrap_or("[]"))?, ..options };
     let action = params.table.map_or(TableRequest::Preview, TableRequest::Import);
     let permit = call.transfer_permit()?;
     let (held, memory) = call.api.memory.quarter()?;
@@ -61,18 +58,8 @@ fn options(text: &str) -> Result<Options, Error> {
     }
 }
 
-/// Returns the columns of the existing table, from the parameter `columns`, or from `texts` if `columns` is missing.
-fn targets(columns: Option<&str>, texts: Option<&str>) -> Result<Vec<Target>, Failure> {
-    let Some(columns) = columns else {
-        let texts: Vec<String> = serde_json::from_str(texts.unwrap_or("[]"))
-            .map_err(|_| Failure::invalid("texts must be a JSON array of names"))?;
-        let target =
-            |name: String| Target { kind: if name.is_empty() { "" } else { "TEXT" }.into(), name, ..Target::default() };
-        // `texts` doesn't describe the whole table. An extra column without a name tells the reader that the table may
-        // have further columns.
-        let more = (!texts.is_empty()).then(Target::default);
-        return Ok(texts.into_iter().map(target).chain(more).collect());
-    };
+/// Parses the parameter `columns`, which describes the existing table.
+fn targets(columns: &str) -> Result<Vec<Target>, Failure> {
     let columns: Vec<(String, String, u8, u8)> = serde_json::from_str(columns).map_err(|_| {
         Failure::invalid("columns must be a JSON array with [name, type, notnull, hidden] for each column")
     })?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use hyper::header::{CONTENT_TYPE, HeaderValue};
+use hyper::header::HeaderValue;
 
 use crate::api::{Body, Call, Failure, Params, Response};
 use crate::endpoints::data::query;
@@ -13,7 +13,7 @@ use crate::requests::params::{Execution, Timeout, parameters};
 use crate::requests::receive;
 use crate::requests::receive::Received;
 use crate::responses::error::cause;
-use crate::responses::{response, results};
+use crate::responses::results;
 use rqlite_backup::archive::names;
 use rqlite_backup::archive::restore::RecoveryPoint;
 use rqlite_backup::time_travel::{CopySource, Error, PITR_OFF};
@@ -65,19 +65,11 @@ pub(crate) async fn query(call: Call, Params(params): Params<PastQuery>, body: B
     read(&call, &execution, point, query::receive(&call, q, body).await?).await
 }
 
-pub(crate) async fn request(mut call: Call, Params(params): Params<Past>, body: Body) -> Result<Response, Failure> {
+pub(crate) async fn request(call: Call, Params(params): Params<Past>, body: Body) -> Result<Response, Failure> {
     let point = parse_point(&call, &params.at.unwrap_or_default())?;
     let received = receive::json(&call, body).await?;
     if call.store()?.has_write(received.statements.clone()).await? {
         return Err(Failure::invalid("at: the past can't be changed, so all statements must be reads"));
-    }
-    if needs_leader(&call, &point) {
-        proxy::remote_leader(&call, params.execution.forwarding)?;
-        // The request is forwarded as `/db/query`, because at `/db/request` a leader of an older version would ignore
-        // `at`.
-        let target = format!("/db/query?{}", call.uri.query().unwrap_or_default());
-        call.uri = target.parse::<hyper::Uri>().map_err(Failure::invalid)?;
-        call.headers.insert(CONTENT_TYPE, HeaderValue::from_static(response::JSON));
     }
     read(&call, &params.execution, point, received).await
 }

@@ -28,12 +28,12 @@ fn a_leader_gives_way_only_to_a_node_that_does_better() {
         ("remote", ["distant", "remote"], Some("a")),
         ("remote", ["remote", "remote"], None),
         ("remote", ["slow", "full"], None),
-        ("remote", ["lags", "older-release"], None),
+        ("remote", ["lags", "unmeasured"], None),
         // A long statement, which the others run too, or have finished.
         ("slow late stuck", ["lags", "lags"], None),
         ("late stuck", ["lags", "lags ahead"], None),
         ("late stuck", ["ahead", "lags"], Some("a")),
-        // Older releases don't say whether they lag.
+        // The others keep up, but neither is ahead.
         ("late stuck", ["", ""], None),
         // Damage and upgrades.
         ("damaged", ["full lags", "waiting"], Some("a")),
@@ -89,7 +89,7 @@ fn candidate(id: &str, faults: &str) -> Candidate {
         is_ahead: has("ahead"),
         disk: Disk::of(sync_time, Duration::from_secs(1)),
         sync_time,
-        quorum_call: (!has("older-release")).then(|| 2 * round_trip(faults)),
+        quorum_call: (!has("unmeasured")).then(|| 2 * round_trip(faults)),
         applied: has("ahead").into(),
     }
 }

@@ -29,15 +29,14 @@ impl Members {
         let due = self.due_index.load(Ordering::Relaxed);
         let candidate = |id: NodeId| {
             let report = self.raft.network.reports.of(id.as_str())?;
-            // An older release doesn't say what it has applied, and must still be able to take over.
-            let applied = report.applied.unwrap_or(own_applied);
+            let applied = report.applied;
             Some(Candidate {
                 database: self.database(id.as_str(), report.is_damaged, report.is_waiting),
                 is_connected: self.most_voters(|voter| {
                     !self.has_hung_disk(voter) && self.can_call(id.as_str(), voter) && self.can_call(voter, id.as_str())
                 }),
                 has_space: report.free_bytes == 0 || report.free_bytes >= FREE_BYTES_MIN,
-                keeps_up: report.applied.is_none_or(|applied| applied >= due),
+                keeps_up: applied >= due,
                 is_ahead: applied > own_applied,
                 disk: Disk::of(report.sync_time, self.options.timing.heartbeat_timeout),
                 sync_time: report.sync_time,

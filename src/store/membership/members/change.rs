@@ -112,7 +112,7 @@ pub(super) fn add(current: &Membership, id: &NodeId, node: &Node) -> Result<Chan
         return Err(Error::InUse { id: id.to_string(), address: known.raft_addr.clone() });
     }
     // As in rqlite, a node changes between voter and non-voter only by being removed first, so `wants_vote` is kept.
-    // The known instance is kept if the node runs an older version, which doesn't send it.
+    // The known instance is kept if the request lacks one.
     let instance = if node.instance.is_empty() { &known.instance } else { &node.instance };
     let node = Node { wants_vote: known.wants_vote, instance: instance.clone(), ..node.clone() };
     Ok(if node == *known { Change::Nothing } else { Change::UpdateNode(id.clone(), node) })

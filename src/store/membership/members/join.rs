@@ -29,8 +29,7 @@ pub struct Joiner {
     pub fingerprint: String,
     /// Whether the node has no data of a cluster: it is new, or has lost its data.
     pub is_empty: bool,
-    /// Random names of the node's data directory (`instance`) and of its process (`run`). Both are empty if the node
-    /// runs an older version.
+    /// Random names of the node's data directory (`instance`) and of its process (`run`).
     pub instance: String,
     pub run: String,
 }

@@ -94,8 +94,8 @@ impl Members {
     }
 
     /// Returns a member whose record in the membership is outdated, with the data that the member itself reports.
-    /// Either its address has changed, or its `instance` (the name of its data directory) is missing because of an
-    /// older version or a recovery.
+    /// Either its address has changed, or its `instance` (the name of its data directory) is missing, as after a
+    /// takeover, a recovery, or in the data of release 0.1.0.
     ///
     /// A missing instance is filled in only if the member has acknowledged entries of this leader, which proves that
     /// the directory is the member's own.
@@ -115,8 +115,7 @@ impl Members {
             let is_certain = !known.instance.is_empty()
                 || self.raft.network.acknowledgements.has(&id)
                 || id.as_str() == self.options.node_id;
-            // An older version doesn't report its instance.
-            if !is_certain || raft_addr.is_empty() || instance.is_empty() || is_other(&known.instance, &instance) {
+            if !is_certain || raft_addr.is_empty() || is_other(&known.instance, &instance) {
                 return None;
             }
             let node = Node { raft_addr, http_addr, instance, wants_vote: known.wants_vote };
@@ -133,7 +132,7 @@ impl Members {
         }
         let state = self.raft.state();
         let last = self.raft.log.last().map_or(0, |id| id.index);
-        let has_file = |report: Report| !report.is_waiting && report.applied.is_none_or(|applied| applied >= booted);
+        let has_file = |report: Report| !report.is_waiting && report.applied >= booted;
         let mut waiting = state
             .followers()
             .filter(|other| other.node.wants_vote && !other.is_voter)

@@ -40,10 +40,6 @@ use rqlite_db::temporary::TemporaryFile;
 use rqlite_db::undo::{self, Report};
 use rqlite_raft::machine::Response;
 
-/// The first format version that has undo entries, and the first in which those entries can carry a settlement.
-const FORMAT_VERSION_MIN: u32 = 7;
-const SETTLEMENT_FORMAT_VERSION: u32 = 8;
-
 /// Maximum size of a plan and its settlement in one entry, in bytes.
 pub const ENTRY_BYTES_MAX: u64 = 4 << 20;
 
@@ -200,10 +196,6 @@ impl Undo {
         rule: &Rule,
         permit: impl Send + Sync + 'static,
     ) -> Result<Result<UndoResult, undo::Error>, Error> {
-        if !self.executor.format_version.is_at_least(FORMAT_VERSION_MIN).await? {
-            let why = "an undo or a rollback works only once all nodes of the cluster are upgraded";
-            return Ok(Err(undo::Error::Invalid(why.into())));
-        }
         // Undos run one at a time, so that each sees what the previous one has done. If a client disconnects while it
         // waits here, its undo never begins.
         let mut turn = self.time_travel.undoing.clone().lock_owned().await;
@@ -232,8 +224,7 @@ impl Undo {
         rule: &Rule,
         permit: Arc<impl Send + Sync + 'static>,
     ) -> Result<Result<UndoResult, undo::Error>, Error> {
-        let can_settle =
-            step.after.is_some() && self.executor.format_version.is_at_least(SETTLEMENT_FORMAT_VERSION).await?;
+        let can_settle = step.after.is_some();
         let attempts: &[Locking] = match can_settle {
             true => &[Locking::ToSettle, Locking::ToSettle, Locking::Throughout],
             false => &[Locking::Never, Locking::Throughout],

@@ -21,9 +21,6 @@ use rqlite_db::value::StatementResult;
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::machine::Response;
 
-/// From this format version on, the log may contain parts of a VACUUM.
-const FORMAT_VERSION_MIN: u32 = 3;
-
 /// Size of a part in bytes. Other writes are blocked while a part's pages are read and some of them are rewritten.
 const PART_BYTES: u32 = 1 << 20;
 
@@ -49,8 +46,7 @@ impl Executor {
     /// Whether a VACUUM is divided into parts now.
     pub(crate) fn vacuums_in_parts(&self) -> bool {
         let is_large = self.free_space.used().is_ok_and(|bytes| bytes >= DATABASE_BYTES_MIN);
-        self.format_version.current() >= FORMAT_VERSION_MIN
-            && (is_large || self.world.chaos.should_inject("VACUUM in parts"))
+        is_large || self.world.chaos.should_inject("VACUUM in parts")
     }
 
     /// Runs a VACUUM to its end, even if the client disconnects. Returns `None` if this database can't be vacuumed in

@@ -28,7 +28,6 @@ use rqlite_base::world::Lane;
 use rqlite_db::check;
 use rqlite_db::command::{Barrier, Kind, Limits, Restore};
 use rqlite_db::pin::Pins;
-use rqlite_db::temporary::TemporaryFile;
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::machine::{Refusal, Response};
 use rqlite_raft::restoring::AttemptFiles;
@@ -125,9 +124,6 @@ impl Attempt {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let size = self.seal(path, provenance).await?;
-            if !self.loads.archive.has_runs().await? {
-                return self.send_through_log(origin).await;
-            }
             let mut holders = BTreeSet::from([self.store.id().to_string()]);
             loop {
                 self.send_to_others(&mut holders, size).await?;
@@ -158,14 +154,6 @@ impl Attempt {
             Ok(disk.stat(&files.database())?.size)
         });
         sealed.await.map_err(failed)
-    }
-
-    /// Members of release 0.4 know no other way.
-    async fn send_through_log(&self, origin: &Origin) -> Result<(), Error> {
-        let file = TemporaryFile::new(self.loads.world.disk.clone(), self.files.database());
-        let mut received = self.loads.uploads.measure(file.path()).await?;
-        received.sha256 = origin.to_string();
-        self.loads.replicate(file, received, Some(0)).await.map(drop)
     }
 
     fn are_most_voters(&self, holders: &BTreeSet<String>) -> bool {
