@@ -130,6 +130,6 @@ fn caught(run: impl FnOnce() -> Option<String>) -> Option<String> {
     }));
     let result = panic::catch_unwind(AssertUnwindSafe(run));
     drop(panic::take_hook());
-    // Some panics don't end the node (`rqlite::panics`). They are bugs too, so the run fails.
+    // Some panics don't end the node (`rqlite::world::panics`). They are bugs too, so the run fails.
     result.unwrap_or_default().or_else(|| first.get().cloned())
 }

@@ -22,16 +22,12 @@ pub mod extensions;
 
 pub use rqlite_auth as auth;
 pub use rqlite_backup as backup;
-pub use rqlite_base::sql::split;
-pub use rqlite_base::world::panics;
 pub use rqlite_base::{escape, format_version, go, metrics, reload, secret, sql, trust, version};
 pub use rqlite_cluster as cluster;
-pub use rqlite_cluster::{cdc, queue};
 pub use rqlite_db as db;
-pub use rqlite_db::{changes, command};
 pub use rqlite_http as http;
 pub use rqlite_import as import;
-pub use rqlite_net::{tls, web};
+pub use rqlite_net as net;
 pub use rqlite_objects as objects;
 pub use rqlite_otlp as otlp;
 pub use rqlite_peer as peer;

@@ -31,8 +31,9 @@ use crate::backup::Inheritance;
 use crate::backup::auto_restore::{self, Restore};
 use crate::backup::standby::Standby;
 use crate::backup::{self, Auto};
-use crate::cdc::{Cdc, Delivery};
 use crate::cluster;
+use crate::cluster::cdc::{Cdc, Delivery};
+use crate::cluster::queue::Queue;
 use crate::cluster::service::{BATCH_PERMITS, ClusterService};
 use crate::config::Config;
 use crate::data_dir;
@@ -46,14 +47,13 @@ use crate::http::memory::Memory;
 use crate::http::routes::router;
 use crate::http::serve::{self, serve};
 use crate::http::state::{Api, Open};
+use crate::net::tls;
 use crate::peer::server::{Server, Service};
 use crate::peer::{self, Purpose};
-use crate::queue::Queue;
 use crate::reload::Reloaded;
 use crate::store::{
     self, Store, attest, checkpoint, leader, maintenance, members, reap, retire, settings, sqlite_upgrade, timing,
 };
-use crate::tls;
 use crate::world::disk::{FREE_MIN, shortage};
 use crate::world::net::BoxFuture;
 use crate::world::{World, spawn};

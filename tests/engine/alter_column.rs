@@ -1,7 +1,7 @@
 //! libSQL's `ALTER TABLE t ALTER COLUMN a TO a <definition>`. Only Hrana streams have this statement, both in their log
 //! entries and in their overlays.
 
-use rqlite::command::{Command, Limits, StreamState};
+use rqlite::db::command::{Command, Limits, StreamState};
 use rqlite::db::entry;
 use rqlite::db::overlay::{Overlay, Start, Stop};
 use rqlite::db::read_memory::{self, ReadMemory};

@@ -1,8 +1,8 @@
 //! Change data capture: which row changes are recorded when entries are applied (`src/db/writes/capture.rs`,
 //! `src/db/changes`).
 
-use rqlite::changes::{Change, Kind, Operation, Position};
-use rqlite::command::{self, Capture, Command, Limits, LoadContent, Settings};
+use rqlite::db::changes::{Change, Kind, Operation, Position};
+use rqlite::db::command::{self, Capture, Command, Limits, LoadContent, Settings};
 use rqlite::raft::machine::Response;
 
 use crate::node::{Node, assert_equal, limited, request, transaction};
@@ -42,8 +42,8 @@ fn changes(node: &mut Node, from: u64) -> Vec<Change> {
 
 /// Shows a change with the number of its transaction, such as `0 INSERT t 1 (1,one)`.
 fn show(change: &Change) -> String {
-    let row = |values: &Vec<rqlite::changes::Value>| {
-        let value = |value: &rqlite::changes::Value| match &value.kind {
+    let row = |values: &Vec<rqlite::db::changes::Value>| {
+        let value = |value: &rqlite::db::changes::Value| match &value.kind {
             Some(Kind::Integer(integer)) => integer.to_string(),
             Some(Kind::Real(real)) => real.to_string(),
             Some(Kind::Text(bytes) | Kind::Blob(bytes)) => String::from_utf8_lossy(bytes).into_owned(),

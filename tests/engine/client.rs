@@ -1,6 +1,6 @@
 //! A client that runs a transaction in an overlay of a node's database, and commits it as a log entry.
 
-use rqlite::command::{Command, Kind, Limits, Step, StreamState, Transaction};
+use rqlite::db::command::{Command, Kind, Limits, Step, StreamState, Transaction};
 use rqlite::db::entry;
 use rqlite::db::execute::Executed;
 use rqlite::db::execute::step::StepResult;

@@ -1,7 +1,7 @@
 //! The results that requests return. The rules are those of rqlite (`docs/reference/http.md`).
 
-use rqlite::command::Statement;
 use rqlite::db::authorizer::Role;
+use rqlite::db::command::Statement;
 use rqlite::db::connection::Connection;
 use rqlite::db::execute::Executed;
 use rqlite::db::query::{Cursor, Progress, QueryOptions};
@@ -131,7 +131,7 @@ fn transactions() {
 #[test]
 fn parameters() {
     #[track_caller]
-    fn check(sql: &str, parameters: Vec<rqlite::command::Parameter>, want: &str) {
+    fn check(sql: &str, parameters: Vec<rqlite::db::command::Parameter>, want: &str) {
         let mut node = node();
         assert_eq!(show(&node.apply(from_statements(vec![statement(sql, parameters)], false))), want, "{sql}");
     }

@@ -1,7 +1,7 @@
 //! Each entry has a limit on the disk space that it may use. Every node counts that space in the same way, whatever its
 //! page cache holds.
 
-use rqlite::command::{Command, Limits};
+use rqlite::db::command::{Command, Limits};
 
 use crate::node::{Node, command, request, show};
 

@@ -1,7 +1,7 @@
 //! Several requests may share one SQLite transaction, but that never changes their results, and no request leaves a
 //! transaction open (`docs/design/hazards.md#h4`).
 
-use rqlite::command::{Command, StreamState};
+use rqlite::db::command::{Command, StreamState};
 
 use crate::node::{Node, assert_equal, command, request, show, transaction};
 

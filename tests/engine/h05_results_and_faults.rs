@@ -6,7 +6,7 @@ use std::cell::Cell;
 use std::ffi::{c_int, c_void};
 use std::sync::Once;
 
-use rqlite::command::{Limits, LoadContent};
+use rqlite::db::command::{Limits, LoadContent};
 use rusqlite::ffi;
 
 use crate::node::{Node, initialize, limited, request, show, transaction, with_reads};

@@ -1,8 +1,8 @@
 //! The step budget (the limit on SQLite's virtual machine steps) ends a statement at the same point on every node,
 //! whatever the connection did before (`docs/design/hazards.md#h9`).
 
-use rqlite::command::{Command, Limits, LoadContent, Parameter, Value};
 use rqlite::db::budget::STEPS_PER_CALL;
+use rqlite::db::command::{Command, Limits, LoadContent, Parameter, Value};
 use rqlite::raft::machine::Response;
 
 use crate::node::{Node, from_statements, integer, limited, show, statement};

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex};
 
 use generator::random_sql::Random;
 use generator::{Generator, identifier};
-use rqlite::command::LoadContent;
+use rqlite::db::command::LoadContent;
 use rqlite::world::{Chaos, Look, World, os};
 
 use crate::node::{Node, assert_equal, command, request, with_reads};

@@ -1,7 +1,7 @@
 //! Another version of SQLite may compute different results from the same entry. A node whose SQLite fingerprint isn't
 //! the cluster's therefore applies only entries that run no SQL, and skips all others (`docs/design/hazards.md#h16`).
 
-use rqlite::command::{Command, Kind, LoadContent, Recompute, Settings};
+use rqlite::db::command::{Command, Kind, LoadContent, Recompute, Settings};
 use rqlite::db::fingerprint;
 use rqlite::format_version::LATEST;
 

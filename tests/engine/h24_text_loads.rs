@@ -1,7 +1,7 @@
 //! To load a long SQL text, the text is first turned into a database file. This file may replace the database only if
 //! the database is still empty (`docs/design/hazards.md#h24`).
 
-use rqlite::command::{Limits, LoadContent};
+use rqlite::db::command::{Limits, LoadContent};
 use rqlite::db::load_text::{self, Context};
 use rqlite::raft::machine::{Refusal, Response};
 use rqlite::world::os;

@@ -4,11 +4,11 @@ use std::path::PathBuf;
 use std::sync::{Arc, Once};
 
 use openraft::EntryPayload;
-use rqlite::command::{
+use rqlite::db::authorizer::Role;
+use rqlite::db::command::{
     self, Command, Execute, Inspect, Kind, Limits, LoadBegin, LoadChunk, LoadCommit, LoadContent, Parameter, Settings,
     Statement,
 };
-use rqlite::db::authorizer::Role;
 use rqlite::db::connection::Connection;
 use rqlite::db::database::{Fault, Paths};
 use rqlite::db::execute::Executed;

@@ -3,8 +3,8 @@
 
 use proptest::prelude::*;
 use proptest::test_runner::Config;
-use rqlite::command::{Command, Kind, Vacuum};
 use rqlite::db::authorizer::Role;
+use rqlite::db::command::{Command, Kind, Vacuum};
 use rqlite::db::connection::Connection;
 use rqlite::db::vacuum::Vacuumed;
 use rqlite::raft::machine::{Checkpoint, Response};

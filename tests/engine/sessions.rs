@@ -1,6 +1,6 @@
 //! What the leader does for a transaction before it is committed (`docs/design/transactions.md`).
 
-use rqlite::command::{Command, Kind, Limits, StreamState, Transaction};
+use rqlite::db::command::{Command, Kind, Limits, StreamState, Transaction};
 use rqlite::db::read_memory;
 use rqlite::db::readers::{PoolLimits, Readers};
 use rqlite::db::session::{AbortReason, Session, SessionOptions, Start, Stepped};

@@ -2,7 +2,7 @@
 //! changed since (`docs/design/transactions.md`). All nodes make the same decision.
 
 use generator::random_sql::{Random, SCHEMA};
-use rqlite::command::{Command, Kind, Limits, StreamState};
+use rqlite::db::command::{Command, Kind, Limits, StreamState};
 
 use crate::client::{Client, ending};
 use crate::node::{Node, assert_equal, request, transaction};

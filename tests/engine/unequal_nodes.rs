@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use generator::random_sql::{Random, SCHEMA};
 use harness::length::rounds;
-use rqlite::command::{Command, LoadContent};
+use rqlite::db::command::{Command, LoadContent};
 use rqlite::db::execute::Executed;
 use rqlite::raft::attestation::Digest;
 use rqlite::raft::machine::Response;

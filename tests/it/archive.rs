@@ -15,7 +15,7 @@ use harness::node::{Node, get, write_config};
 use harness::programs;
 use harness::wait::eventually;
 use prost::Message;
-use rqlite::command;
+use rqlite::db::command;
 use rqlite::go::time::rfc3339;
 use rqlite::store::archive::Decoder;
 use rqlite::world::os;

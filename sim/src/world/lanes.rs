@@ -50,7 +50,7 @@ pub struct SimLanes {
 
 struct Task(mpsc::UnboundedSender<Job>, Arc<PanicTrigger>);
 
-/// Makes one job of a node panic. Only jobs whose panics are contained count (`rqlite::panics`).
+/// Makes one job of a node panic. Only jobs whose panics are contained count (`rqlite::world::panics`).
 #[derive(Default)]
 pub struct PanicTrigger(AtomicU64);
 

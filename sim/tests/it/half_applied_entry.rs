@@ -3,8 +3,8 @@
 
 use std::path::Path;
 
-use rqlite::command::{Execute, Statement};
 use rqlite::db::backup::Format;
+use rqlite::db::command::{Execute, Statement};
 use sim::world::disk::{Counted, Error, Failure};
 
 use crate::single_store::{DATA, SingleStore, all, rest, serve, take};

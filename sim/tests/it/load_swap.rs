@@ -7,7 +7,7 @@
 
 use std::path::Path;
 
-use rqlite::command::{Kind, LoadAbort};
+use rqlite::db::command::{Kind, LoadAbort};
 use rqlite::db::database::Fault;
 use rqlite::db::temporary::TemporaryFile;
 use rqlite::raft::load::Spool;

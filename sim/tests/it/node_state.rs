@@ -376,7 +376,7 @@ impl Drop for Context {
 }
 
 /// An entry of term 1. Without a payload it is blank.
-pub fn entry(index: u64, payload: Option<rqlite::command::Command>) -> Entry {
+pub fn entry(index: u64, payload: Option<rqlite::db::command::Command>) -> Entry {
     let payload = payload.map_or(EntryPayload::Blank, |command| EntryPayload::Normal((&command).into()));
     Entry { log_id: rqlite::raft::convert::log_id(1, index), payload }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use rqlite::changes::{Change, Queue};
+use rqlite::db::changes::{Change, Queue};
 use rqlite::world::Disk;
 use sim::world::disk::SimDisk;
 use tokio::time::sleep;

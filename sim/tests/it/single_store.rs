@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use rqlite::command::{Execute, Statement};
 use rqlite::data_dir::DataDir;
 use rqlite::db::backup::Format;
+use rqlite::db::command::{Execute, Statement};
 use rqlite::db::query::Progress;
 use rqlite::db::read_memory::Limits;
 use rqlite::db::readers::{PoolLimits, Reading};

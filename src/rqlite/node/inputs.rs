@@ -11,15 +11,16 @@ use crate::auth::Auth;
 use crate::backup::Auto;
 use crate::backup::config::{is_file, resolve, shown};
 use crate::backup::recovery::Target;
-use crate::cdc::Cdc;
+use crate::cluster::cdc::Cdc;
 use crate::cluster::discovery::Discovery;
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::metrics::Metrics;
+use crate::net::tls;
 use crate::otlp::Reporter;
 use crate::reload::{Rejection, Reloaded};
 use crate::world::{Listener, World};
-use crate::{cluster, extensions, peer, tls};
+use crate::{cluster, extensions, peer};
 
 /// The contents of the files that the flags name.
 pub(super) struct Inputs {

@@ -10,7 +10,7 @@ use std::task::{Context, Poll};
 use bytes::Bytes;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest};
 use prost::Message;
-use rqlite::command::{Command, Execute};
+use rqlite::db::command::{Command, Execute};
 use rqlite::format_version::LATEST;
 use rqlite::peer::server::{Server, Service, serve};
 use rqlite::peer::{Client, Connection, Error, Hello, Identity, Purpose};

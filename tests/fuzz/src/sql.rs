@@ -1,7 +1,7 @@
 //! Fuzzes the splitter of SQL text that arrives in pieces. The statements that it finds must not depend on where the
 //! text is cut.
 
-use rqlite::split::Splitter;
+use rqlite::sql::Splitter;
 
 pub fn run(bytes: &[u8]) {
     let whole = statements(bytes, bytes.len().max(1));

@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use rqlite::command::Value;
-use rqlite::command::writes::{Origin, Write, Written};
+use rqlite::db::command::Value;
+use rqlite::db::command::writes::{Origin, Write, Written};
 
 use crate::checks::operations::Index;
 use crate::database::ops::OpId;
@@ -61,7 +61,7 @@ fn operation(statement: &Written<'_>) -> Option<OpId> {
 
 #[cfg(test)]
 mod tests {
-    use rqlite::command::{Command, Execute, Kind, Statement};
+    use rqlite::db::command::{Command, Execute, Kind, Statement};
 
     use super::*;
 

@@ -1,8 +1,8 @@
 //! Interrupts a small checkpoint of each kind at each disk operation in turn, while change data capture records the
 //! changes of rows.
 
-use rqlite::changes::Change;
-use rqlite::command::{Capture, Kind};
+use rqlite::db::changes::Change;
+use rqlite::db::command::{Capture, Kind};
 use rqlite::db::database::Fault;
 use rqlite::raft::machine::{Progress, Step};
 use rqlite::world::Open;

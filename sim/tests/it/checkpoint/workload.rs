@@ -1,7 +1,7 @@
 //! Random entries that change many pages of the database: small and large rows, DDL, VACUUM, ANALYZE, and statements
 //! that fail.
 
-use rqlite::command::{
+use rqlite::db::command::{
     Command, Execute, Kind, Limits, LoadBegin, LoadChunk, LoadCommit, LoadContent, Settings, Statement,
 };
 use rqlite::raft::types::Entry;

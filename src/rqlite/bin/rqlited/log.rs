@@ -14,45 +14,15 @@ use tracing_subscriber::{Layer, Registry};
 
 use crate::log_writer::LogWriter;
 
-/// Maps the prefix of a module's path to the prefix of its log target. The first matching row is used.
-const TARGETS: [(&str, &str); 14] = [
-    ("rqlite_backup::pending_object", "rqlite::auto::publish"),
-    ("rqlite_backup::recovery::auto_restore", "rqlite::auto::restore"),
-    ("rqlite_backup::archive", "rqlite::auto::history"),
-    ("rqlite_backup", "rqlite::auto"),
-    ("rqlite_base", "rqlite"),
-    ("rqlite_cluster::cdc", "rqlite::cdc"),
-    ("rqlite_cluster::queue", "rqlite::queue"),
-    ("rqlite_db::changes", "rqlite::changes"),
-    ("rqlite_db::command", "rqlite::command"),
-    ("rqlite_http::health", "rqlite::health"),
-    ("rqlite_import", "rqlite::intake"),
-    ("rqlite_net", "rqlite"),
-    ("rqlite_os", "rqlite::world::os"),
-    ("rqlite_", "rqlite::"),
-];
-
-/// The modules that only group the files of a crate. A log target leaves them out.
-const GROUPS: [(&str, &[&str]); 5] = [
-    ("rqlite_backup::", &["access", "full", "leader", "operator", "past"]),
-    ("rqlite_backup::archive::", &["checks", "writing"]),
-    ("rqlite_db::", &["binding", "copies", "files", "integrity", "reads", "semantics", "transactions", "writes"]),
-    (
-        "rqlite_http::",
-        &[
-            "endpoints::backups",
-            "endpoints::cluster",
-            "endpoints::data",
-            "endpoints::monitoring",
-            "endpoints::pages",
-            "endpoints",
-            "middleware",
-            "requests",
-            "responses",
-            "server",
-        ],
-    ),
-    ("rqlite_store::", &["leadership", "lifecycle", "membership", "past", "statements", "transfers", "upkeep"]),
+/// The modules whose lines of text don't have the name of their crate. The first matching prefix is used.
+const COMPONENTS: [(&str, &str); 7] = [
+    ("openraft", "raft"),
+    ("rqlite_backup", "auto"),
+    ("rqlite_cluster::cdc", "cdc"),
+    ("rqlite_cluster::queue", "queue"),
+    ("rqlite_db::changes", "changes"),
+    ("rqlite_http::health", "health"),
+    ("rqlite_os", "world"),
 ];
 
 /// Writes the log to `lines`, as JSON or in rqlite's format.
@@ -71,29 +41,22 @@ pub fn begin(log: &Log, lines: &LogWriter, trace: Option<impl Layer<Registry> + 
     let lines = lines.clone();
     let lines = tracing_subscriber::fmt::layer().with_writer(move || lines.clone());
     let lines = if log.is_json {
-        lines.json().flatten_event(true).with_current_span(false).map_event_format(Json).boxed()
+        lines.json().flatten_event(true).with_current_span(false).boxed()
     } else {
         lines.event_format(Text).boxed()
     };
     tracing_subscriber::registry().with(trace).with(lines.with_filter(ours)).init();
 }
 
-/// Returns the log target of the module `target`. Operators filter the log by targets, so these don't depend on which
-/// crate a module is in.
-fn exported(target: &str) -> String {
-    let ungrouped = GROUPS.iter().find_map(|(name, groups)| {
-        let module = target.strip_prefix(name)?;
-        groups.iter().find_map(|group| Some([name, module.strip_prefix(group)?.strip_prefix("::")?].concat()))
-    });
-    let target = ungrouped.as_deref().unwrap_or(target);
-    let renamed = TARGETS.iter().find_map(|(inner, outer)| Some([outer, target.strip_prefix(inner)?].concat()));
-    renamed.unwrap_or_else(|| target.into())
-}
-
-/// openraft puts the name of an error's type before its message. Returns `text` with the [`exported`] paths of these
-/// types.
-fn with_exported_types(text: &str) -> String {
-    ["rqlite_peer::", "rqlite_raft::"].iter().fold(text.into(), |text, path| text.replace(path, &exported(path)))
+/// Returns the name in brackets with which a line of the module `target` begins.
+fn component(target: &str) -> &str {
+    if let Some((_, name)) = COMPONENTS.iter().find(|(prefix, _)| target.starts_with(prefix)) {
+        return name;
+    }
+    // In the crates that cover several subjects, the name is that of the module.
+    let prefixes = ["rqlite::", "rqlite_base::", "rqlite_net::", "rqlite_"];
+    let path = prefixes.iter().find_map(|prefix| target.strip_prefix(prefix));
+    path.and_then(|path| path.split("::").next()).unwrap_or("rqlited")
 }
 
 /// rqlite's format, with the time's zone: `[rqlited] 2026/11/22 21:42:43 +01:00 message`. The level of a warning or an
@@ -106,46 +69,15 @@ where
     N: for<'a> FormatFields<'a> + 'static,
 {
     fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        let target = exported(event.metadata().target());
-        let component = match target.split("::").nth(1) {
-            Some(module) if target.starts_with("rqlite::") => module,
-            _ if target.starts_with("openraft") => "raft",
-            _ => "rqlited",
-        };
+        let component = component(event.metadata().target());
         let now = chrono::Local::now().format("%Y/%m/%d %H:%M:%S %:z");
         write!(writer, "[{component}] {now} ")?;
         let level = *event.metadata().level();
         if level <= Level::WARN {
             write!(writer, "{level}: ")?;
         }
-        if !target.starts_with("openraft") {
-            context.format_fields(writer.by_ref(), event)?;
-            return writeln!(writer);
-        }
-        let mut message = String::new();
-        context.format_fields(Writer::new(&mut message), event)?;
-        writeln!(writer, "{}", with_exported_types(&message))
-    }
-}
-
-/// Wraps the JSON format of `tracing_subscriber`, and replaces the target with the [`exported`] one.
-struct Json<F>(F);
-
-impl<S, N, F: FormatEvent<S, N>> FormatEvent<S, N> for Json<F>
-where
-    S: Subscriber + for<'a> LookupSpan<'a>,
-    N: for<'a> FormatFields<'a> + 'static,
-{
-    fn format_event(&self, context: &FmtContext<'_, S, N>, mut writer: Writer<'_>, event: &Event<'_>) -> fmt::Result {
-        let mut line = String::new();
-        self.0.format_event(context, Writer::new(&mut line), event)?;
-        // This pattern can't match inside a JSON string, because the quotes would be escaped there.
-        let member = |target: &str| format!(r#""target":"{target}""#);
-        let target = event.metadata().target();
-        if target.starts_with("openraft") {
-            return writer.write_str(&with_exported_types(&line));
-        }
-        writer.write_str(&line.replace(&member(target), &member(&exported(target))))
+        context.format_fields(writer.by_ref(), event)?;
+        writeln!(writer)
     }
 }
 
@@ -154,24 +86,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn targets_are_the_paths_that_rqlite_exports() {
-        for (target, path) in [
-            ("rqlite_store", "rqlite::store"),
-            ("rqlite_raft::log::start", "rqlite::raft::log::start"),
-            ("rqlite_backup::archive::checks::gaps", "rqlite::auto::history::gaps"),
-            ("rqlite_cluster::form", "rqlite::cluster::form"),
-            ("rqlite_cluster::cdc::deliver", "rqlite::cdc::deliver"),
-            ("rqlite_db::files::pin", "rqlite::db::pin"),
-            ("rqlite_db::changes::queue", "rqlite::changes::queue"),
-            ("rqlite_http::endpoints::backups::load", "rqlite::http::load"),
-            ("rqlite_store::past::archive", "rqlite::store::archive"),
-            ("rqlite_objects::s3", "rqlite::objects::s3"),
-            ("rqlite_os::net", "rqlite::world::os::net"),
-            ("rqlite::node", "rqlite::node"),
-            ("rqlited::signals", "rqlited::signals"),
-            ("openraft::core", "openraft::core"),
+    fn each_module_belongs_to_a_component() {
+        for (target, name) in [
+            ("rqlite_store", "store"),
+            ("rqlite_raft::log::start", "raft"),
+            ("rqlite_backup::archive::checks::gaps", "auto"),
+            ("rqlite_cluster::form", "cluster"),
+            ("rqlite_cluster::cdc::deliver", "cdc"),
+            ("rqlite_net::tls::port", "tls"),
+            ("rqlite::node", "node"),
+            ("rqlited::signals", "rqlited"),
+            ("openraft::core", "raft"),
+            ("hyper::proto", "rqlited"),
         ] {
-            assert_eq!(exported(target), path);
+            assert_eq!(component(target), name);
         }
     }
 }

@@ -25,8 +25,8 @@ use profiles::Profiles;
 use rqlite::auth::hash;
 use rqlite::backup::settings_test;
 use rqlite::config::{self, Config, Outcome};
-use rqlite::world::{os, runtime};
-use rqlite::{escape, node, panics, secret, version};
+use rqlite::world::{os, panics, runtime};
+use rqlite::{escape, node, secret, version};
 use tokio::sync::watch;
 
 /// After a process has run for this long, the count of exits on a full disk is reset.

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use rqlite::backup::{Cause, config, recovery};
-use rqlite::command::Statement;
+use rqlite::db::command::Statement;
 use rqlite::db::query::Progress;
 use rqlite::db::readers::PoolLimits;
 use rqlite::db::temporary::TemporaryDirectory;

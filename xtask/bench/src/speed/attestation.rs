@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use openraft::EntryPayload;
-use rqlite::command::{Command, Execute, Kind, Limits, Settings, Statement};
+use rqlite::db::command::{Command, Execute, Kind, Limits, Settings, Statement};
 use rqlite::db::database::Paths;
 use rqlite::db::setup;
 use rqlite::raft::attestation::FORMAT_VERSION_MIN;
