@@ -7,10 +7,11 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use flate2::read::GzDecoder;
-use harness::node::{Node, get};
+use harness::node::{Node, get, write_config};
 use harness::programs::{self, program};
 use harness::wait::eventually;
-use serde_json::json;
+use rqlite::format_version::LATEST;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use crate::archive::wait_for_archive;
@@ -18,6 +19,12 @@ use crate::cdc::Endpoint;
 use crate::database_content::Content;
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/fixtures/old-data");
+
+/// The commits of the releases from 0.1.0 on. Each has every case.
+const RELEASES: [&str; 5] = ["dd4e581", "689cf8c", "4e37ddf", "9c24309", "6bf273a"];
+
+/// The versions before 0.4.0. Streams don't enforce foreign keys by default in the clusters that these have formed.
+const WITHOUT_STREAM_FOREIGN_KEYS: [&str; 4] = ["43bccee", "dd4e581", "689cf8c", "4e37ddf"];
 
 /// Unpacks `case` of each older version that has it. Returns each directory, with a name for failure messages.
 fn each(case: &str) -> Vec<(TempDir, String)> {
@@ -32,7 +39,9 @@ fn each(case: &str) -> Vec<(TempDir, String)> {
         is_there.then(|| (directory, format!("{case} of {}", archive.file_name().unwrap().display())))
     };
     let found: Vec<_> = archives.iter().filter_map(unpack).collect();
-    assert!(!found.is_empty(), "no older version has {case}");
+    for release in RELEASES {
+        assert!(found.iter().any(|(_, what)| what.contains(release)), "the fixture of {release} lacks {case}");
+    }
     found
 }
 
@@ -66,6 +75,12 @@ fn a_node_goes_on_with_the_data_of_an_older_version() {
             let wrong =
                 node.post("/db/execute", r#"["INSERT INTO orders(customer, price, amount) VALUES (99, 1, 1)"]"#);
             assert!(wrong.text().contains("FOREIGN KEY constraint failed"), "{what}: {}", wrong.text());
+            assert_eq!(node.status("store.level"), LATEST, "{what}");
+            // The default of streams shows only while the cluster itself ignores foreign keys. If an upgrade changed it,
+            // the statements of existing applications could delete more rows than before.
+            node.execute("PRAGMA foreign_keys=OFF");
+            let is_enforced = !WITHOUT_STREAM_FOREIGN_KEYS.iter().any(|commit| what.contains(commit));
+            assert_eq!(node.status("store.db_conf.stream_fk_constraints"), is_enforced, "{what}");
             let loaded = node.post("/db/load", "CREATE TABLE loaded(a); INSERT INTO loaded VALUES(7);");
             assert!(loaded.is_success(), "{what}: {}", loaded.text());
             node.kill();
@@ -73,6 +88,33 @@ fn a_node_goes_on_with_the_data_of_an_older_version() {
             assert_eq!(node.query("SELECT a FROM loaded"), [json!([7])], "{what}");
         }
     }
+}
+
+/// The log has writes that the new SQLite must apply first, and then the format version rises.
+#[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
+fn a_directory_of_an_older_version_survives_kills_during_its_migration() {
+    for (directory, what) in each("killed") {
+        let directory = directory.path().join("killed");
+        let mut node = Node::new(&directory, &[]);
+        let state = node.data_dir.join("db.state");
+        let recorded = fs::read(&state).unwrap();
+        kill_when(&mut node, |node| node.log().contains("opened the Raft log"));
+        kill_when(&mut node, |_| fs::read(&state).unwrap() != recorded);
+        // The header of `db.state` has the format version.
+        kill_when(&mut node, |_| fs::read(&state).unwrap()[8..12] == LATEST.to_le_bytes());
+        node.start();
+        check(&node, &directory.join("content.sqlite"), &what);
+        node.execute("DELETE FROM orders");
+    }
+}
+
+/// Starts the node, and kills it as soon as it `has_come_far_enough`.
+#[track_caller]
+fn kill_when(node: &mut Node, has_come_far_enough: impl Fn(&Node) -> bool) {
+    node.spawn();
+    node.wait_until(has_come_far_enough);
+    node.kill();
 }
 
 #[test]
@@ -93,6 +135,7 @@ fn a_cluster_of_an_older_version_goes_on_at_other_addresses() {
             check(node, &directory.join("content.sqlite"), &what);
         }
         nodes[2].execute("DELETE FROM orders");
+        nodes[2].wait_until(|node| node.status("store.level") == LATEST);
     }
 }
 
@@ -118,45 +161,92 @@ fn changes_that_an_older_version_has_not_delivered_arrive() {
 fn the_object_store_of_an_older_version_is_read_and_continued() {
     for (directory, what) in each("history") {
         let directory = directory.path().join("history");
-        let config = |name: &str, more: serde_json::Value| {
-            let mut config = json!({"type": "file", "sub": {"dir": directory.join("store"), "name": "db.gz"}});
-            config.as_object_mut().unwrap().extend(more.as_object().unwrap().clone());
-            let file = directory.join(name);
-            fs::write(&file, config.to_string()).unwrap();
-            file.display().to_string()
-        };
-        let backups = config("backup.json", json!({"interval": "1s", "timestamp": true, "history": {"every": "50ms"}}));
-        let check_recovery_points = || {
-            for line in fs::read_dir(directory.join("moments")).unwrap().map(|line| line.unwrap().path()) {
-                for expected in fs::read_dir(&line).unwrap().map(|file| file.unwrap().path()) {
-                    let at = format!("{}/{}", name(&line), name(&expected));
-                    let restored = directory.join("restored.sqlite");
-                    let mut restore = Command::new(programs::rqlited());
-                    let output = restore.args(["-restore-from", &backups, "-at", &at]).arg(&restored).output().unwrap();
-                    assert!(output.status.success(), "{what}, {at}: {}", String::from_utf8_lossy(&output.stderr));
-                    check_file(&restored, &expected, &format!("{what}, {at}"));
-                    fs::remove_file(restored).unwrap();
-                }
-            }
-        };
-        check_recovery_points();
+        let backups = backup_settings(&directory);
+        check_recovery_points(&directory, &what);
 
-        let restore = config("restore.json", json!({"latest": true}));
-        let scratch = tempfile::tempdir().unwrap();
-        let mut new = Node::new(scratch.path(), &["-auto-restore", &restore]);
-        new.start();
+        let restore = settings(&directory, "restore.json", json!({"latest": true}));
+        let new = Node::started(&["-auto-restore", &restore]);
         check(&new, &directory.join("content.sqlite"), &what);
 
-        // These object stores have no manifest, so a recovery has to infer which state is the newest.
+        // Before 0.4.0, an object store has no manifest, so a recovery has to infer which state is the newest.
         let drill = Command::new(programs::rqlited()).args(["-drill", &backups]).output().unwrap();
         assert!(drill.status.success(), "{what}: {drill:?}");
 
-        let mut node = Node::new(&directory, &["-auto-backup", &backups]);
-        node.start();
-        node.execute("INSERT INTO customers(name) VALUES ('Dara')");
-        wait_for_archive(&node);
-        check_recovery_points();
+        continue_archive(&mut Node::new(&directory, &["-auto-backup", &backups]), &directory, &what);
     }
+}
+
+/// The first leader of the current version writes the record and the manifest, and begins a timeline for its SQLite.
+#[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
+fn the_object_store_of_an_older_version_survives_kills_during_its_migration() {
+    for (directory, what) in each("history") {
+        let directory = directory.path().join("history");
+        let mut node = Node::new(&directory, &["-auto-backup", &backup_settings(&directory)]);
+        let read = |name: &str| fs::read(directory.join("store/db.gz.owner").join(name)).ok();
+        for (name, recorded) in ["lineage.json", "manifest.json"].map(|name| (name, read(name))) {
+            kill_when(&mut node, |_| read(name) != recorded);
+            check_restore(&directory, "latest", &directory.join("content.sqlite"), &what);
+        }
+        continue_archive(&mut node, &directory, &what);
+    }
+}
+
+#[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
+fn a_standby_takes_over_from_the_object_store_of_an_older_version() {
+    for (directory, what) in each("history") {
+        let directory = directory.path().join("history");
+        let standby = Node::started(&["-follow", &backup_settings(&directory)]);
+        let promoted = standby.post("/auto-backup?promote&force", "");
+        assert_eq!(promoted.status, 200, "{what}: {}", promoted.text());
+        check(&standby, &directory.join("content.sqlite"), &what);
+        standby.execute("DELETE FROM customers");
+        standby.wait_until(|node| node.status("store.level") == LATEST);
+    }
+}
+
+/// Writes the file `name` with settings for the object store in `directory`, and returns its path.
+fn settings(directory: &Path, name: &str, mut more: Value) -> String {
+    more["type"] = json!("file");
+    more["sub"] = json!({"dir": directory.join("store"), "name": "db.gz"});
+    write_config(directory, name, &more)
+}
+
+/// Writes the settings with which the older version made its backups, and returns their path.
+fn backup_settings(directory: &Path) -> String {
+    settings(directory, "backup.json", json!({"interval": "1s", "timestamp": true, "history": {"every": "50ms"}}))
+}
+
+/// Starts the node whose backups are in `directory`, and writes. Fails unless the object store then has that write, and
+/// all recovery points of the older version.
+fn continue_archive(node: &mut Node, directory: &Path, what: &str) {
+    node.start();
+    node.execute("INSERT INTO customers(name) VALUES ('Dara')");
+    wait_for_archive(node);
+    let present = directory.join("present.sqlite");
+    fs::write(&present, get(node, "/db/backup?fmt=delete").body).unwrap();
+    check_restore(directory, "latest", &present, what);
+    check_recovery_points(directory, what);
+}
+
+/// Fails unless each recovery point that the older version has restored still has the same content.
+fn check_recovery_points(directory: &Path, what: &str) {
+    for timeline in fs::read_dir(directory.join("moments")).unwrap().map(|timeline| timeline.unwrap().path()) {
+        for expected in fs::read_dir(&timeline).unwrap().map(|file| file.unwrap().path()) {
+            check_restore(directory, &format!("{}/{}", name(&timeline), name(&expected)), &expected, what);
+        }
+    }
+}
+
+fn check_restore(directory: &Path, at: &str, expected: &Path, what: &str) {
+    let restored = directory.join("restored.sqlite");
+    let mut restore = Command::new(programs::rqlited());
+    restore.args(["-restore-from", &backup_settings(directory), "-at", at]).arg(&restored);
+    let output = restore.output().unwrap();
+    assert!(output.status.success(), "{what}, {at}: {}", String::from_utf8_lossy(&output.stderr));
+    check_file(&restored, expected, &format!("{what}, {at}"));
+    fs::remove_file(restored).unwrap();
 }
 
 /// Returns the name of a file without its extension.

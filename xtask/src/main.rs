@@ -77,7 +77,7 @@ const VERBS: &[Verb] = &[
     ("sbom", "lists everything that the programs contain, in CycloneDX's format", sbom::run),
     (
         "upgrade",
-        "COMMIT...: tests a rolling upgrade from an older version, and the rollback, while clients write",
+        "COMMIT: tests a rolling upgrade from the previous release, and the rollback, while clients write",
         upgrade::run,
     ),
     ("old-data", "COMMIT: makes fixtures with the data of an older version, which tests open", old_data::run),

@@ -11,7 +11,7 @@
 //! - `backups`: a backup in each format
 //!
 //! `content.sqlite` is the database that the older version itself read from the data directory. `users.json` has
-//! passwords as that version hashes them. A case is left out if the older version lacks the feature.
+//! passwords as that version hashes them.
 
 mod sample;
 
@@ -44,15 +44,9 @@ pub fn run(arguments: &[String]) -> anyhow::Result<()> {
     writer.killed();
     writer.loading();
     writer.cluster();
-    if writer.supports("-cdc-config") {
-        writer.changes();
-    }
-    if writer.supports("-auto-backup") {
-        writer.archive();
-    }
-    if writer.supports("-auth") {
-        writer.users()?;
-    }
+    writer.changes();
+    writer.archive();
+    writer.users()?;
 
     let archive = format!("{FIXTURES}/{}.tar.xz", old.commit);
     fs::create_dir_all(FIXTURES)?;
@@ -71,20 +65,6 @@ struct FixtureWriter {
 }
 
 impl FixtureWriter {
-    /// Whether the older version has the feature that `flag` turns on.
-    fn supports(&self, flag: &str) -> bool {
-        // Use a scratch directory, because a version may create its data directory before it reads the flag's file.
-        let scratch = tempfile::tempdir().unwrap();
-        let mut node = Node::new(scratch.path(), &[flag, "no such file"]);
-        node.program = self.program.clone();
-        let tried = node.command().output().unwrap();
-        let supports = !String::from_utf8_lossy(&tried.stderr).contains("not supported yet");
-        if !supports {
-            eprintln!("{flag} is left out: this version doesn't support it");
-        }
-        supports
-    }
-
     fn node(&self, name: &str, flags: &[&str]) -> Node {
         let directory = self.directory.join(name);
         fs::create_dir_all(&directory).unwrap();

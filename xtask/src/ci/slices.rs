@@ -240,14 +240,8 @@ pub const SLICES: &[Slice] = &[
     },
     Slice {
         name: "upgrade",
-        about: "rolling upgrades from older versions, and their rollback",
-        steps: &[
-            xtask("from before 0.1.0", &["upgrade", "43bccee"]),
-            xtask("from 0.1.0", &["upgrade", "dd4e581"]),
-            xtask("from 0.2.0", &["upgrade", "689cf8c"]),
-            xtask("from 0.3.0", &["upgrade", "4e37ddf"]),
-            xtask("from 0.4.0", &["upgrade", "9c24309"]),
-        ],
+        about: "a rolling upgrade from the previous release, and its rollback",
+        steps: &[xtask("from 0.5.0", &["upgrade", "6bf273a"])],
     },
     Slice { name: "console", about: "the console in a browser", steps: &[xtask("all pages", &["console", "--test"])] },
     Slice {

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 use std::fmt::{self, Display};
+use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -45,7 +47,11 @@ pub enum Stop {
 pub struct Cluster {
     // Declared first, so that the writers are dropped before the nodes.
     writers: Writers,
+    // Declared before the members, whose directory has its data.
+    standby: Node,
     members: harness::cluster::Cluster,
+    /// The directory that serves as the object store.
+    store: String,
     stop: Stop,
     /// The longest time without a successful write in the first step.
     usual_gap: Option<Duration>,
@@ -62,12 +68,25 @@ impl Display for Stop {
 
 impl Cluster {
     pub fn form(count: usize, program: &Path, stop: Stop) -> Self {
-        let members = form(count, program);
+        let directory = tempfile::tempdir().unwrap();
+        let [store, of_standby] = ["store", "standby"].map(|name| directory.path().join(name));
+        fs::create_dir(&store).unwrap();
+        fs::create_dir(&of_standby).unwrap();
+        let store = store.display().to_string();
+        let members = harness::cluster::Cluster::form_in(directory, count, |node| {
+            node.program = program.into();
+            node.use_default_timeouts();
+            node.add_flags(&["-backup", &store]);
+        });
         let nodes = &members.nodes;
         let created = nodes[0].post("/db/execute", json!(SCHEMA).to_string());
         assert!(created.is_success(), "{}", created.text());
+        upload(&nodes[0]);
+        let mut standby = Node::new(&of_standby, &["-follow", &store]);
+        standby.program = program.into();
+        standby.start();
         let writers = Writers::start(nodes.iter().map(|node| node.url("")).collect());
-        Self { writers, members, stop, usual_gap: None }
+        Self { writers, standby, members, store, stop, usual_gap: None }
     }
 
     /// Runs `action` while clients write, and waits until writes succeed again. Prints the longest time without a
@@ -108,12 +127,15 @@ impl Cluster {
         self.members.nodes.iter_mut().for_each(Node::wait_until_ready);
     }
 
+    /// Stops the standby, and starts it again with `program`.
+    pub fn restart_standby(&mut self, program: &Path) {
+        end(&mut self.standby, self.stop);
+        self.standby.program = program.into();
+        self.standby.start();
+    }
+
     fn end(&mut self, at: usize) {
-        self.members.nodes[at].signal(match self.stop {
-            Stop::Graceful => libc::SIGTERM,
-            Stop::Killed => libc::SIGKILL,
-        });
-        self.members.nodes[at].wait();
+        end(&mut self.members.nodes[at], self.stop);
     }
 
     fn start(&mut self, at: usize, program: &Path) {
@@ -133,6 +155,7 @@ impl Cluster {
     fn newcomer(&self, program: &Path) -> Node {
         let mut node = self.members.newcomer();
         node.program = program.into();
+        node.add_flags(&["-backup", &self.store]);
         node
     }
 
@@ -166,13 +189,13 @@ impl Cluster {
 
     /// Returns the cluster's format version, as the node `at` reports it.
     pub fn format_version(&self, at: usize) -> u64 {
-        format_version(&self.members.nodes[at])
+        get(&self.members.nodes[at], "/status?key=store").json()["level"].as_u64().unwrap()
     }
 
-    /// Waits until all nodes have this format version.
-    pub fn wait_for_format_version(&self, format_version: u64) {
+    /// Waits until all nodes have a higher format version than `old`.
+    pub fn wait_for_format_version_above(&self, old: u64) {
         eventually("the cluster's format version rises", || {
-            (0..self.members.nodes.len()).all(|at| self.format_version(at) == format_version)
+            (0..self.members.nodes.len()).all(|at| self.format_version(at) > old)
         });
     }
 
@@ -185,29 +208,15 @@ impl Cluster {
         self.members.nodes[at].spawn();
         let status = self.members.nodes[at].wait();
         let log = self.members.nodes[at].log();
-        // The wording of the error differs between the older versions.
-        let says_why = ["newer", "this program knows"].iter().any(|why| log[before..].contains(why));
+        let says_why = log[before..].contains("this program knows");
         assert!(!status.success() && says_why, "the log must say why\n{}", &log[before..]);
         eprintln!("  {}", log.trim_end().lines().last().unwrap_or_default());
         self.start(at, current);
     }
 
-    /// Checks that the upgrade hasn't changed whether streams enforce foreign keys. They do only in clusters that were
-    /// formed by release 0.4.0, with format version 8, or later. In an older one, the statements of existing
-    /// applications could otherwise delete rows that they didn't delete before.
-    pub fn expect_same_foreign_keys(&self, old_format_version: u64) {
-        for node in &self.members.nodes {
-            assert_eq!(
-                get(node, "/status?key=store.db_conf.stream_fk_constraints").text().trim(),
-                (old_format_version >= 8).to_string()
-            );
-        }
-    }
-
     /// Starts a new node with the old version, which the cluster must refuse.
     pub fn expect_join_to_fail(&mut self, old: &Path) {
-        // The release that has introduced the highest format version, which needn't be the current one.
-        const RELEASE_NEEDED: &str = "0.5.0";
+        const RELEASE_NEEDED: &str = "0.6.0";
         let mut node = self.newcomer(old);
         node.spawn();
         let refusal = |node: &Node| {
@@ -220,11 +229,10 @@ impl Cluster {
         let members = get(&self.members.nodes[0], "/nodes?nonvoters").json();
         assert_eq!(members.as_object().map_or(0, |members| members.len()), self.members.nodes.len(), "{members}");
         drop(node);
-        std::fs::remove_dir_all(self.members.directory.path().join((self.members.nodes.len() + 1).to_string()))
-            .unwrap();
+        fs::remove_dir_all(self.members.directory.path().join((self.members.nodes.len() + 1).to_string())).unwrap();
     }
 
-    /// Fails unless all nodes have all acknowledged writes, and the same content.
+    /// Fails unless all nodes, the standby and the object store have all acknowledged writes, and the same content.
     pub fn check(&mut self) {
         self.writers.pause(|| {
             let acknowledged = self.writers.acknowledged();
@@ -241,12 +249,26 @@ impl Cluster {
                 let difference = first.lines().zip(content.lines()).find(|(one, other)| one != other);
                 assert!(*first == content, "node {} differs from node 1: {difference:?}", at + 1);
             }
+            self.check_backups(&first.expect("there is a node"));
             eprintln!(
-                "all {} nodes are equal, with {} acknowledged writes",
+                "all {} nodes and the standby are equal, with {} acknowledged writes",
                 self.members.nodes.len(),
                 acknowledged.len()
             );
         });
+    }
+
+    /// Fails unless the standby gets the `content` of the nodes, and a restore has as many writes as they have.
+    fn check_backups(&self, content: &str) {
+        let node = &self.members.nodes[0];
+        upload(node);
+        self.standby.wait_until(|standby| harness::node::get(standby, "/db/backup?fmt=sql").text() == content);
+
+        let count = "SELECT count(*) FROM written";
+        let mut restore = Command::new(&self.standby.program);
+        let restored = restore.args(["-restore-from", &self.store, "-at", "latest", "-query", count]).output().unwrap();
+        let want = node.query(count)[0][0].to_string();
+        assert!(String::from_utf8_lossy(&restored.stdout).lines().any(|line| line == want), "not {want}: {restored:?}");
     }
 
     fn is_in_sync(&self, at: usize) -> bool {
@@ -267,24 +289,17 @@ impl Drop for Cluster {
     }
 }
 
-/// Returns the highest format version that the current version knows. A new cluster raises its format version straight
-/// to that one, so the first value above 1 is the highest.
-pub fn highest_format_version(current: &Path) -> u64 {
-    let cluster = form(1, current);
-    cluster.nodes[0].wait_until(|node| format_version(node) > 1);
-    format_version(&cluster.nodes[0])
+/// Waits until the object store has every acknowledged write.
+fn upload(node: &Node) {
+    eventually("the object store has everything", || node.post("/auto-backup", "").status == 200);
 }
 
-fn form(count: usize, program: &Path) -> harness::cluster::Cluster {
-    harness::cluster::Cluster::form_in(tempfile::tempdir().unwrap(), count, |node| {
-        node.program = program.into();
-        node.use_default_timeouts();
-    })
-}
-
-/// Returns the format version in the node's status. Versions before 0.2.0 don't report one, and have format version 1.
-fn format_version(node: &Node) -> u64 {
-    get(node, "/status?key=store").json()["level"].as_u64().unwrap_or(1)
+fn end(node: &mut Node, stop: Stop) {
+    node.signal(match stop {
+        Stop::Graceful => libc::SIGTERM,
+        Stop::Killed => libc::SIGKILL,
+    });
+    node.wait();
 }
 
 fn is_ready(node: &Node, path: &str) -> bool {

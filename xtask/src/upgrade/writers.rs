@@ -15,7 +15,7 @@ const WRITERS: [Form; 6] = [Form::Execute, Form::Execute, Form::Execute, Form::E
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Form {
     Execute,
-    /// A transaction over Hrana, with a request for each statement. Versions before 0.2.0 refuse it.
+    /// A transaction over Hrana, with a request for each statement.
     Steps,
     /// The same transaction, sent whole in one request.
     Whole,
