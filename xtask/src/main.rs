@@ -40,7 +40,16 @@ type Verb = (&'static str, &'static str, fn(&[String]) -> anyhow::Result<()>);
 
 const VERBS: &[Verb] = &[
     ("check", "format, lints, tests, a short simulation sweep; writes nothing", check::run),
-    ("test", "[ARGUMENTS]: installs what the tests need, then runs `cargo test --workspace ARGUMENTS`", test::run),
+    (
+        "test",
+        "[--all | --measure | ARGUMENTS]: runs the fast tests and a share of the slow ones; or all tests; or `cargo test --workspace ARGUMENTS`",
+        test::run,
+    ),
+    (
+        "slow-tests",
+        "SECONDS SHARES: lists the tests that took this long in `test --measure` as slow, and divides them into shares",
+        test::share::record,
+    ),
     ("prepare", "only installs what `test` needs", |_| test::install_all()),
     ("ci", "[SLICE... | --oldest | --all] [--minutes N]: runs the long checks, or lists them", ci::run),
     (
@@ -114,7 +123,7 @@ fn main() -> ExitCode {
 fn usage(verbs: &[Verb], code: ExitCode) -> ExitCode {
     eprintln!("usage: cargo xtask VERB [ARGUMENTS]\n");
     for (name, what, _) in verbs {
-        eprintln!("  {name:<8} {what}");
+        eprintln!("  {name:<10} {what}");
     }
     code
 }

@@ -82,6 +82,11 @@ pub const SLICES: &[Slice] = &[
         steps: &[xtask("all bugs", &["mutants"])],
     },
     Slice {
+        name: "tests",
+        about: "all tests, including the slow ones of which a commit runs only a share",
+        steps: &[xtask("all shares", &["test", "--all", "--no-fail-fast"])],
+    },
+    Slice {
         name: "vacuum",
         about: "random databases are vacuumed, dumped and damaged",
         steps: &[

@@ -9,7 +9,7 @@ use super::slices::{Length, Server, Work};
 use super::{own_code, time_box};
 use crate::step::{build_release, cargo, cargo_with};
 use crate::test::programs::{self, Program};
-use crate::test::schedule::{self, OnFailure};
+use crate::test::schedule::{self, OnFailure, Order};
 use crate::{fuzz, test};
 
 /// Each day has its own range of seeds, so that a run on a later day tries new seeds instead of repeating the same
@@ -45,15 +45,16 @@ fn run_tests(filters: &[&str], server: Server, length: Length, time: Duration) -
         program.environment.retain(|name, _| name != "RQLITED" && name != "RQLITE" && name != "OTHER_RQLITED");
         program.environment.extend(variables.iter().cloned());
     }
+    let run_all = |programs: &[Program]| schedule::run(programs, Order::Parallel, OnFailure::Continue).result;
     let mut run_with = |name: &str, value: String| {
         eprintln!("── {name}={value}");
         for program in &mut programs {
             program.environment.insert(name.into(), (&value).into());
         }
-        schedule::run(&programs, OnFailure::Continue).with_context(|| format!("with {name}={value}"))
+        run_all(&programs).with_context(|| format!("with {name}={value}"))
     };
     let (name, batch_min) = match length {
-        Length::Fixed => return schedule::run(&programs, OnFailure::Continue),
+        Length::Fixed => return run_all(&programs),
         Length::Seconds(name) => return run_with(name, time.as_secs().max(1).to_string()),
         Length::Seeds(name) => (name, 1),
         Length::Samples(name, batch_min) => (name, batch_min),

@@ -10,16 +10,19 @@
 //! The simulation has its own clock, so its results don't change if it has to wait for the CPU. The programs don't
 //! compete for ports: only `guides` uses fixed ports, and the harness gives different ports to all other programs.
 
-use std::io::{self, Seek, Write};
+use std::fs::{self, File};
+use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
+use std::path::Path;
 use std::process::{Command, ExitStatus, Stdio};
 use std::sync::Mutex;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use anyhow::ensure;
+use anyhow::anyhow;
 
 use super::programs::Program;
+use super::times::{self, Times};
 use crate::step::minutes;
 
 /// The programs that take longest. They start first, in this order.
@@ -40,23 +43,37 @@ pub enum OnFailure {
     Continue,
 }
 
-/// Runs the programs, and prints the output of each one when it has ended.
-pub fn run(programs: &[Program], on_failure: OnFailure) -> anyhow::Result<()> {
+/// Whether several programs may run at the same time.
+#[derive(Clone, Copy, PartialEq)]
+pub enum Order {
+    Parallel,
+    /// This takes longer, but no test waits for the CPU because of another program, so their times are comparable.
+    OneByOne,
+}
+
+pub struct Outcome {
+    /// The times of all tests that have ended, including those that have failed.
+    pub times: Times,
+    pub result: anyhow::Result<()>,
+}
+
+/// Runs the programs, and prints their output.
+pub fn run(programs: &[Program], order: Order, on_failure: OnFailure) -> Outcome {
     let is_watched = |program: &Program| {
         program.arguments.iter().any(|flag| flag == "--nocapture" || flag == "--no-capture" || flag == "--list")
     };
     let failures = Failures { on_failure, names: Mutex::default() };
-    if programs.len() == 1 || programs.iter().any(is_watched) {
-        failures.run_queue(&Mutex::new(programs.iter()), |program| {
-            eprintln!("── {}", program.name());
-            program.command().args(&program.arguments).status()
-        });
+    let times = Mutex::new(Times::default());
+    if order == Order::OneByOne || programs.len() == 1 || programs.iter().any(is_watched) {
+        failures.run_queue(&Mutex::new(programs.iter()), |program| run_timed(program, &times, run_watched));
     } else {
-        run_in_parallel(programs, &failures, run_captured);
+        run_in_parallel(programs, &failures, |program| run_timed(program, &times, run_captured));
     }
-    let names = failures.names.into_inner()?;
-    ensure!(names.is_empty(), "tests failed in {}", names.join(", "));
-    Ok(())
+    let names = failures.names.into_inner().expect("no worker panics");
+    Outcome {
+        times: times.into_inner().expect("no worker panics"),
+        result: if names.is_empty() { Ok(()) } else { Err(anyhow!("tests failed in {}", names.join(", "))) },
+    }
 }
 
 fn run_in_parallel(
@@ -106,24 +123,54 @@ impl Failures {
     }
 }
 
-fn run_captured(program: &Program) -> io::Result<ExitStatus> {
+/// Runs a program through `run`, which gets its command and the file with its output. Adds its tests to `times`.
+fn run_timed(
+    program: &Program,
+    times: &Mutex<Times>,
+    run: fn(&Program, Command, &Path) -> io::Result<ExitStatus>,
+) -> io::Result<ExitStatus> {
     // Capture the output in a file. With a pipe, a process that a test has left running would hold the pipe open, and
     // xtask would keep waiting for it.
-    let mut log = tempfile::Builder::new().prefix("test-").suffix(".log").tempfile()?;
+    let log = tempfile::Builder::new().prefix("test-").suffix(".log").tempfile()?;
     let mut command = program.command();
+    times::request(&mut command);
     command.args(&program.arguments).stdin(Stdio::null());
     command.stdout(log.as_file().try_clone()?).stderr(log.as_file().try_clone()?);
+    let status = run(program, command, log.path())?;
+
+    let output = fs::read(log.path())?;
+    times.lock().expect("no worker panics").add_reported(&program.name(), &String::from_utf8_lossy(&output));
+    Ok(status)
+}
+
+/// Prints the program's output while it runs.
+fn run_watched(program: &Program, mut command: Command, log: &Path) -> io::Result<ExitStatus> {
+    eprintln!("── {}", program.name());
+    let mut output = File::open(log)?;
+    let mut child = command.spawn()?;
+    loop {
+        let ended = child.try_wait()?;
+        io::copy(&mut output, &mut io::stdout())?;
+        io::stdout().flush()?;
+        match ended {
+            Some(status) => return Ok(status),
+            None => thread::sleep(Duration::from_millis(20)),
+        }
+    }
+}
+
+/// Prints the program's output when it has ended, so that it doesn't mix with that of other programs.
+fn run_captured(program: &Program, mut command: Command, log: &Path) -> io::Result<ExitStatus> {
     if is_simulated(program) {
         lower_priority(&mut command);
     }
-    eprintln!("── {} starts; its output is in {} until it ends", program.name(), log.path().display());
+    eprintln!("── {} starts; its output is in {} until it ends", program.name(), log.display());
     let started = Instant::now();
     let status = command.status()?;
 
     let mut stdout = io::stdout().lock();
     writeln!(stdout, "── {} ended after {}", program.name(), minutes(started.elapsed()))?;
-    log.rewind()?;
-    io::copy(&mut log, &mut stdout)?;
+    io::copy(&mut File::open(log)?, &mut stdout)?;
     stdout.flush()?;
     Ok(status)
 }
@@ -179,7 +226,8 @@ mod tests {
 
     #[test]
     fn a_program_that_cannot_start_is_a_failure() {
-        let error = run(&[Program::fake("rqlite", "missing")], OnFailure::Continue).unwrap_err();
+        let error =
+            run(&[Program::fake("rqlite", "missing")], Order::Parallel, OnFailure::Continue).result.unwrap_err();
         assert!(error.to_string().starts_with("tests failed in rqlite::missing"), "{error}");
     }
 }
