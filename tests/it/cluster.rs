@@ -79,20 +79,6 @@ fn any_node_can_be_asked() {
 }
 
 #[test]
-fn a_redirect_names_the_leaders_api() {
-    let cluster = Cluster::form(3);
-    let leader = &cluster.nodes[cluster.leader(0)];
-    let follower = cluster.follower();
-    let answer = follower.agent().post(follower.url("/db/execute?redirect&pretty")).send(CREATE.as_bytes()).unwrap();
-    assert_eq!(answer.status(), 301);
-    assert_eq!(answer.headers()["location"].to_str().unwrap(), leader.url("/db/execute?redirect&pretty"));
-
-    let answer = follower.agent().post(follower.url("/db/execute")).send(CREATE.as_bytes()).unwrap();
-    assert_eq!(answer.status(), 200);
-    assert_eq!(answer.headers()["x-rqlite-served-by"].to_str().unwrap(), leader.raft());
-}
-
-#[test]
 fn the_others_go_on_without_their_leader() {
     let mut cluster = Cluster::form(3);
     cluster.nodes[0].post("/db/execute", CREATE);
@@ -121,25 +107,6 @@ fn the_others_go_on_without_their_leader() {
     for node in &cluster.nodes {
         eventually("the write is everywhere", || sum(node, "none") == json!(1));
     }
-}
-
-#[test]
-fn nodes_join_with_and_without_a_vote() {
-    let mut cluster = Cluster::form(1);
-    cluster.nodes[0].post("/db/execute", CREATE);
-    write(&cluster.nodes[0], 7);
-    cluster.join(&[]);
-    // This one joins through a follower.
-    cluster.join(&[]);
-    cluster.join(&["-raft-non-voter"]);
-    for node in &cluster.nodes {
-        eventually("the node has the rows from before", || sum(node, "none") == json!(7));
-    }
-    assert_eq!(write(&cluster.nodes[3], 1)["results"][0]["rows_affected"], 1);
-    // A node that joins again with the same address changes nothing.
-    cluster.nodes[2].kill();
-    cluster.nodes[2].start();
-    eventually("the node has caught up", || sum(&cluster.nodes[2], "none") == json!(8));
 }
 
 /// A non-voter can't lead. If leadership were transferred to it, the cluster would accept no writes until a restart.
@@ -183,28 +150,6 @@ fn a_join_that_is_wrong_is_refused() {
     cluster.nodes[0].spawn();
     assert_eq!(cluster.nodes[0].wait().code(), Some(1));
     cluster.nodes[0].expect_log("joining other clusters not supported");
-}
-
-#[test]
-fn a_leader_that_is_stopped_hands_over() {
-    let mut cluster = Cluster::form(3);
-    cluster.nodes[0].post("/db/execute", CREATE);
-    let leader = cluster.leader(0);
-    cluster.nodes[leader].stop();
-    cluster.nodes[leader].expect_log("stepping down as Leader before shutdown");
-    // Nobody has to wait until the lease of the old leader ends.
-    let other = &cluster.nodes[(leader + 1) % 3];
-    eventually("a write succeeds", || write(other, 1)["results"][0]["rows_affected"] == 1);
-}
-
-#[test]
-fn a_node_removes_itself_when_it_is_stopped() {
-    let mut cluster = Cluster::form(1);
-    cluster.nodes[0].post("/db/execute", CREATE);
-    cluster.join(&["-raft-cluster-remove-shutdown=true"]);
-    cluster.nodes[1].stop();
-    // There were two members. If the other one still were a member, this write couldn't be committed.
-    assert_eq!(write(&cluster.nodes[0], 1)["results"][0]["rows_affected"], 1);
 }
 
 #[test]

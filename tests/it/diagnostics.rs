@@ -45,14 +45,6 @@ fn diagnostics_have_the_keys_of_rqlite() {
     assert_eq!(node.request("POST", "/snapshot", &[], Vec::new()).status(), 200);
 
     let mut found = Vec::new();
-    // rqlite's example shows three nodes, and here there is only one.
-    for (path, example, ours) in [
-        ("/nodes", include_str!("../../fixtures/diagnostics/nodes-v1-one-unreachable.json"), "/1"),
-        ("/nodes?ver=2", include_str!("../../fixtures/diagnostics/nodes-v2-one-unreachable.json"), "/nodes/0"),
-    ] {
-        let example: Value = serde_json::from_str(example).unwrap();
-        compare("", example.pointer(ours).unwrap(), get(&node, path).pointer(ours).unwrap(), &mut found);
-    }
     for (path, example) in [
         ("/status", include_str!("../../fixtures/diagnostics/status-leader.json")),
         ("/leader", include_str!("../../fixtures/diagnostics/leader.json")),

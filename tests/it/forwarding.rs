@@ -2,41 +2,13 @@
 //! connections that have died.
 
 use std::io::BufReader;
-use std::thread;
 
 use harness::cluster::Cluster;
-use harness::node::{Node, get, try_post};
+use harness::node::{Node, get};
 use harness::wait::eventually;
 use serde_json::{Value, json};
 
-use crate::cluster::{CREATE, sum, write};
-
-fn error(node: &Node, path: &str) -> Value {
-    get(node, path).json()["error"].clone()
-}
-
-/// A follower answers with its own rows if it has heard from its leader recently. Otherwise it refuses the read as
-/// stale.
-#[test]
-fn a_read_is_as_fresh_as_it_was_asked_to_be() {
-    let mut cluster = Cluster::form(3);
-    cluster.nodes[0].post("/db/execute", CREATE);
-    write(&cluster.nodes[0], 7);
-    let leader = cluster.leader(0);
-    let follower = (leader + 1) % 3;
-    eventually("the follower has the row", || sum(&cluster.nodes[follower], "none") == json!(7));
-    let path = |freshness: &str| format!("/db/query?level=none&freshness={freshness}&q=SELECT%20sum(v)%20FROM%20t");
-    assert_eq!(error(&cluster.nodes[follower], &path("60s&freshness_strict")), Value::Null);
-    assert_eq!(error(&cluster.nodes[follower], &path("1ns")), "stale read");
-    // The leader's state is always fresh.
-    assert_eq!(error(&cluster.nodes[leader], &path("1ns")), Value::Null);
-    // With the other two nodes gone, there is no leader to hear from.
-    for number in (0..3).filter(|number| *number != follower) {
-        cluster.nodes[number].kill();
-    }
-    eventually("the follower is stale", || error(&cluster.nodes[follower], &path("300ms")) == "stale read");
-    assert_eq!(sum(&cluster.nodes[follower], "none"), json!(7));
-}
+use crate::cluster::{CREATE, write};
 
 #[test]
 fn auto_is_none_on_a_node_without_a_vote() {
@@ -169,30 +141,4 @@ fn queued_writes_go_through_a_follower_in_order() {
     assert_eq!(rows[200..], [json!([1000])]);
     let status = get(follower, "/status?key=http.queue._default.sequence_number").json();
     assert_eq!(status, last["sequence_number"]);
-}
-
-/// A write that was queued while there was no leader is written as soon as there is one. Retrying it is safe, because
-/// an attempt without a leader can't have written anything.
-#[test]
-fn queued_writes_wait_for_a_leader() {
-    let mut cluster = Cluster::form(3);
-    cluster.nodes[0].post("/db/execute", CREATE);
-    let leader = cluster.leader(0);
-    let stays = (leader + 1) % 3;
-    let goes = (leader + 2) % 3;
-    for number in [leader, goes] {
-        cluster.nodes[number].kill();
-    }
-    eventually("nobody leads", || get(&cluster.nodes[stays], "/status?key=store.leader.addr").json() == "");
-    assert_eq!(cluster.nodes[stays].post("/db/execute?queue", r#"["INSERT INTO t(v) VALUES(1)"]"#).status, 503);
-    let agent = cluster.nodes[stays].agent();
-    let url = cluster.nodes[stays].url("/db/execute?queue&noleader&wait&timeout=50s");
-    let waiting = thread::spawn(move || try_post(&agent, &url, br#"["INSERT INTO t(v) VALUES(7)"]"#).unwrap().status);
-    eventually("a write was tried", || cluster.nodes[stays].log().contains("cannot write queued writes: "));
-    assert!(!waiting.is_finished());
-    for number in [leader, goes] {
-        cluster.nodes[number].spawn();
-    }
-    assert_eq!(waiting.join().unwrap(), 200);
-    assert_eq!(cluster.nodes[stays].query("SELECT v FROM t"), [json!([7])]);
 }

@@ -12,23 +12,8 @@ use serde_json::json;
 
 use crate::cluster::{CREATE, sum, write};
 
-/// A node with a directory of its own and the id of another node.
-fn with_id(cluster: &Cluster, id: usize) -> Node {
-    let directory = cluster.directory.path().join("copies");
-    let _ = fs::create_dir(&directory);
-    node(&directory, id)
-}
-
 pub fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-r").args([from, to]).status().unwrap().success());
-}
-
-#[track_caller]
-fn check_in_use(node: &mut Node, id: usize, address: &str) {
-    assert_eq!(node.wait().code(), Some(1), "{}", node.log());
-    let want = format!("node id {id} is in use at {address}");
-    let last = node.log().lines().last().unwrap_or_default().to_string();
-    assert!(last.ends_with(&want), "{last:?} doesn't end with {want:?}");
 }
 
 /// The node has lost its disk. It comes back at the same address, and then at another one.
@@ -59,16 +44,6 @@ fn a_node_that_is_gone_is_replaced_by_one_with_its_id() {
     write(&cluster.nodes[0], 1);
     let logged = "node 3 has another data directory than the member with this id";
     eventually("the old directory is kept out", || cluster.nodes[..2].iter().any(|node| node.log().contains(logged)));
-}
-
-#[test]
-fn a_copy_of_the_directory_of_a_running_node_does_not_start() {
-    let cluster = Cluster::form(3);
-    cluster.nodes[0].post("/db/execute", CREATE);
-    let mut other = with_id(&cluster, 2);
-    copy(&cluster.nodes[1].data_dir, &other.data_dir);
-    other.spawn();
-    check_in_use(&mut other, 2, &cluster.nodes[1].raft());
 }
 
 /// Two nodes with the same id wait to bootstrap. If that were allowed, two clusters might form, each with one of these

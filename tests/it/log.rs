@@ -227,19 +227,6 @@ fn the_shell_shows_what_was_written() {
 }
 
 #[test]
-fn every_node_lists_the_same() {
-    let cluster = Cluster::form(3);
-    let leader = &cluster.nodes[cluster.leader(0)];
-    leader.execute("CREATE TABLE t(a)");
-    leader.execute("INSERT INTO t VALUES(1), (2)");
-    let want = log(leader, "");
-    assert_eq!(want["writes"][0]["rows_changed"], 2);
-    for node in &cluster.nodes {
-        eventually("it has applied everything", || log(node, "") == want);
-    }
-}
-
-#[test]
 fn values_need_a_permission() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("users.json");

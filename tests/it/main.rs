@@ -9,7 +9,7 @@
 //! - nodes find each other by `RQLITE_DISCO_DNS_HOSTS`, one without a vote too: [`membership`],
 //!   `nodes_find_each_other_by_dns`
 //! - killed nodes restart without `-join`, even all of them at once: [`membership`], `a_cluster_knows_its_members`
-//! - a node that is stopped by SIGTERM exits by itself: [`cluster`], `a_leader_that_is_stopped_hands_over`
+//! - a node that is stopped by SIGTERM exits by itself: [`rolling_restart`]
 //! - a single node that is restarted with `-join other` exits: [`cluster`], `a_join_that_is_wrong_is_refused`
 //! - `raft/peers.json` gives a cluster new addresses: [`recovery`],
 //!   `s27_all_addresses_of_a_cluster_change_at_once_and_settings_stay`
@@ -28,10 +28,9 @@
 //! - after /snapshot?trailing_logs=1 a new node gets a snapshot: [`membership`], `a_late_node_gets_...`
 //! - followers answer reads of each level; without a quorum it is 503, promptly: [`cluster`], `any_node_can_be_asked`,
 //!   `the_others_go_on_...`
-//! - `freshness` is respected: [`forwarding`], `a_read_is_as_fresh_as_it_was_asked_to_be`
+//! - `freshness` is respected: [`http_cases`], those of the cluster
 //! - queued writes work through a follower: [`forwarding`], `queued_writes_...`
-//! - nodes join through a follower, join again, and join at another address: [`cluster`], `nodes_join_...`;
-//!   [`membership`], `who_joins_again_...`
+//! - nodes join through a follower, join again, and join at another address: [`membership`], `who_joins_again_...`
 //! - `-bootstrap-expect` 3 or 5, a fourth node, a full restart, a node that comes back: [`membership`],
 //!   `a_cluster_comes_back_...`; [`recovery`], `survivors_...`
 //! - `-raft-cluster-remove-shutdown` works on the leader and on a follower: [`membership`],

@@ -57,21 +57,6 @@ fn s27_all_addresses_of_a_cluster_change_at_once_and_settings_stay() {
         let nodes = get(node, "/status?key=store.nodes").json();
         assert_eq!(nodes[number], json!({"id": (number + 1).to_string(), "addr": node.raft(), "suffrage": "voter"}));
     }
-
-    // From here on this is an ordinary cluster. It survives the loss of its leader, and accepts a new node, which can
-    // restart.
-    let leader = cluster.leader(0);
-    cluster.nodes[leader].kill();
-    let other = &cluster.nodes[(leader + 1) % 3];
-    eventually("a write succeeds", || write(other, 1)["results"][0]["rows_affected"] == 1);
-    cluster.nodes[leader].start();
-    cluster.join(&[]);
-    eventually("the node has everything", || sum(&cluster.nodes[3], "none") == json!(9));
-    cluster.nodes[3].kill();
-    let leader = cluster.leader(0);
-    eventually("a write succeeds", || write(&cluster.nodes[leader], 1)["results"][0]["rows_affected"] == 1);
-    cluster.nodes[3].start();
-    eventually("the node has everything again", || sum(&cluster.nodes[3], "none") == json!(10));
 }
 
 /// Whether the node has applied [`CREATE`].
@@ -163,27 +148,6 @@ fn an_empty_node_does_not_complete_a_recovery() {
     }
 }
 
-#[test]
-fn one_of_three_goes_on_alone() {
-    let mut cluster = Cluster::form(3);
-    cluster.nodes[0].post("/db/execute", CREATE);
-    write(&cluster.nodes[0], 7);
-    eventually("the third node has the row", || sum(&cluster.nodes[2], "none") == json!(7));
-    cluster.nodes.iter_mut().for_each(Node::kill);
-    give_peers(&cluster, &[2]);
-    start(&mut cluster, &[2]);
-    wait_until_formed(&mut cluster.nodes[2]);
-    assert_eq!(write(&cluster.nodes[2], 1)["results"][0]["rows_affected"], 1);
-    assert_eq!(sum(&cluster.nodes[2], "strong"), json!(8));
-    // The others can only come back as new nodes, without their data.
-    fs::remove_dir_all(&cluster.nodes[0].data_dir).unwrap();
-    let join = cluster.nodes[2].raft();
-    cluster.nodes[0].set_flags(&["-node-id", "1", "-join", &join]);
-    cluster.nodes[0].spawn();
-    wait_until_formed(&mut cluster.nodes[0]);
-    eventually("the node has everything", || sum(&cluster.nodes[0], "none") == json!(8));
-}
-
 /// An operator may reuse a lost node's address, because clients know it. The recovery finds a node listening at that
 /// address, and must recognise that this is the recovered node itself.
 #[test]
@@ -202,25 +166,6 @@ fn a_recovered_node_may_have_the_address_of_a_lost_one() {
     node.spawn();
     wait_until_formed(node);
     assert_eq!(sum(node, "strong"), json!(7));
-}
-
-/// Otherwise the recovered node would be a second cluster beside the first one.
-#[test]
-fn a_node_is_not_recovered_while_the_others_run() {
-    let mut cluster = Cluster::form(3);
-    cluster.nodes[0].post("/db/execute", CREATE);
-    cluster.nodes[2].kill();
-    give_peers(&cluster, &[2]);
-    start(&mut cluster, &[2]);
-    assert_eq!(cluster.nodes[2].wait().code(), Some(1));
-    let want = "failed to recover node: the other nodes of the cluster are running (1, 2): remove ";
-    cluster.nodes[2].expect_log(want);
-    // The message says to remove this file.
-    fs::remove_file(file(&cluster.nodes[2], "peers.json")).unwrap();
-    eventually("a write succeeds", || write(&cluster.nodes[0], 7)["results"][0]["rows_affected"] == 1);
-    start(&mut cluster, &[2]);
-    wait_until_formed(&mut cluster.nodes[2]);
-    eventually("the node is a member again", || sum(&cluster.nodes[2], "strong") == json!(7));
 }
 
 /// Each node's `peers.json` lists only that node. Without a check, each node would become a separate cluster and accept

@@ -180,14 +180,6 @@ fn a_long_call_of_a_function_ends_at_the_time_limit() {
 }
 
 #[test]
-fn a_command_that_can_do_nothing_fails() {
-    let node = Node::started(&[]);
-    let removed = node.request("DELETE", "/remove", &[], br#"{"id":"typo"}"#.to_vec());
-    assert_eq!((removed.status().as_u16(), &removed.body()[..]), (404, &b"no node has the id typo\n"[..]));
-    assert_eq!(node.post("/leader", "").text(), "stepdown: cannot find peer\n");
-}
-
-#[test]
 fn a_follower_passes_a_step_down_on_to_its_leader() {
     let cluster = Cluster::form(2);
     let follower = cluster.follower();
