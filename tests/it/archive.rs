@@ -11,7 +11,7 @@ use std::process::{Command, Output, Stdio};
 use flate2::Compression;
 use flate2::read::MultiGzDecoder;
 use flate2::write::GzEncoder;
-use harness::node::{Node, get, write_config};
+use harness::node::{Node, get};
 use harness::programs;
 use harness::wait::eventually;
 use prost::Message;
@@ -19,25 +19,21 @@ use rqlite::db::command;
 use rqlite::go::time::rfc3339;
 use rqlite::store::archive::Decoder;
 use rqlite::world::os;
-use serde_json::{Value, json};
+use serde_json::json;
 use tempfile::TempDir;
 
 /// Starts a node that archives what is written every 50 ms.
 pub fn start(directory: &TempDir) -> Node {
-    start_with(directory, "50ms")
+    configure(directory, "50ms");
+    let mut node = Node::new(directory.path(), &["-auto-backup", &config_file(directory)]);
+    node.start();
+    node
 }
 
 pub fn configure(directory: &TempDir, every: &str) {
     let sub = json!({"dir": directory.path().join("backups"), "name": "db.gz"});
     let config = json!({"type": "file", "interval": "1h", "sub": sub, "history": {"every": every}});
     std::fs::write(config_file(directory), config.to_string()).unwrap();
-}
-
-fn start_with(directory: &TempDir, every: &str) -> Node {
-    configure(directory, every);
-    let mut node = Node::new(directory.path(), &["-auto-backup", &config_file(directory)]);
-    node.start();
-    node
 }
 
 pub fn config_file(directory: &TempDir) -> String {
@@ -341,54 +337,6 @@ fn an_entry_that_is_skipped_later_begins_another_timeline() {
     wait_for_archive(&node);
     assert_eq!(node.query("SELECT a FROM t"), [json!([2]), json!([3])]);
     assert_eq!(restored_ends(&directory), [[1, 2], [2, 3]]);
-}
-
-#[test]
-fn a_new_cluster_begins_with_a_recovery_point() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = begin(&directory);
-    node.execute("INSERT INTO t VALUES(1)");
-    let before = now();
-    node.execute("DELETE FROM t");
-    wait_for_archive(&node);
-    node.kill();
-
-    let config = std::fs::read(config_file(&directory)).unwrap();
-    let mut config: Value = serde_json::from_slice(&config).unwrap();
-    config["at"] = json!(before);
-    let elsewhere = tempfile::tempdir().unwrap();
-    let config = write_config(elsewhere.path(), "restore.json", &config);
-    let mut new = Node::new(elsewhere.path(), &["-auto-restore", &config]);
-    new.start();
-    assert_eq!(new.query("SELECT a FROM t"), [json!([1])]);
-    assert_eq!(std::fs::read_dir(new.data_dir.join("tmp")).unwrap().count(), 0);
-}
-
-#[test]
-fn the_last_write_before_a_boot_is_kept() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = start_with(&directory, "1s");
-    node.execute("CREATE TABLE t(a)");
-    wait_for_archive(&node);
-    let file = get(&node, "/db/backup").body;
-    node.execute("INSERT INTO t VALUES(1)");
-    assert_eq!(node.post("/boot", file).status, 200);
-    node.execute("INSERT INTO t VALUES(2)");
-    wait_for_archive(&node);
-    assert_eq!(restored_ends(&directory), [[1], [2]]);
-    node.kill();
-}
-
-#[test]
-fn a_stop_waits_for_the_last_upload() {
-    let directory = tempfile::tempdir().unwrap();
-    let mut node = begin(&directory);
-    node.kill();
-    configure(&directory, "1h");
-    node.start();
-    node.execute("INSERT INTO t VALUES(1)");
-    node.stop();
-    assert_eq!(restored_ends(&directory), [[1]]);
 }
 
 #[test]

@@ -44,40 +44,15 @@ fn a_booted_database_is_there_after_a_kill_and_nothing_of_before() {
     assert!(std::fs::read_dir(node.data_dir.join("tmp")).unwrap().next().is_none(), "temporary files are left");
 }
 
+/// `tests/it/loads.rs` has the files that /boot and /db/load both refuse.
+///
 /// Source: `docs/reference/backup-and-restore.md`.
 #[test]
-fn what_is_no_database_is_refused_and_changes_nothing() {
-    let mut node = Node::started(&[]);
-    node.execute("CREATE TABLE before(id INTEGER PRIMARY KEY)");
-    let good = database(1000);
-    let mut overwritten = good.clone();
-    overwritten[8192..12000].fill(0x5a);
-    let mut lie = good.clone();
-    lie[16..18].copy_from_slice(&[0x20, 0]);
-
-    for (body, status, text) in [
-        (b"".to_vec(), 503, "EOF\n"),
-        (b"SQLite format 3\0".to_vec(), 503, "EOF\n"),
-        (vec![b'x'; 5000], 400, "invalid SQLite data\n"),
-        (
-            [&[0x1f, 0x8b, 8], good.as_slice()].concat(),
-            400,
-            "invalid SQLite data: gzip-compressed, decompress it first\n",
-        ),
-        ([b"SQLite format 3\0".as_slice(), &[0xff; 5000]].concat(), 400, "invalid SQLite data: "),
-        (good[..good.len() - 4096].to_vec(), 400, "invalid SQLite data: "),
-        (lie, 400, "invalid SQLite data: "),
-        (overwritten, 400, "invalid SQLite data: "),
-    ] {
-        let answer = node.request("POST", "/boot", &[], body);
-        let got = String::from_utf8_lossy(answer.body());
-        assert_eq!(answer.status().as_u16(), status, "{text}: {got}");
-        assert!(got.starts_with(text) && got.ends_with('\n') && got.lines().count() == 1, "{text}: {got}");
-        node.execute("INSERT INTO before(id) VALUES(NULL)");
-    }
+fn a_boot_is_a_post_of_an_uncompressed_file() {
+    let node = Node::started(&[]);
+    let good = database(3);
+    let answer = node.post("/boot", [&[0x1f, 0x8b, 8], good.as_slice()].concat());
+    assert_eq!((answer.status, &*answer.text()), (400, "invalid SQLite data: gzip-compressed, decompress it first\n"));
     assert_eq!(node.request("GET", "/boot", &[], vec![]).status(), 405);
     assert_eq!(node.request("POST", "/boot/x", &[], good).status(), 404);
-    node.kill();
-    node.start();
-    assert_eq!(node.query("SELECT count(*) FROM before")[0].to_string(), "[8]");
 }

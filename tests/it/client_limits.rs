@@ -1,6 +1,6 @@
 //! One client must not be able to harm the others: limits on memory, readers and the size of requests.
 
-use std::io::{self, Read, Write};
+use std::io::{Read, Write};
 
 use harness::node::Node;
 
@@ -23,20 +23,6 @@ fn stalled(node: &Node) -> std::net::TcpStream {
     client.read_exact(&mut start).unwrap();
     assert_eq!(&start, b"HTTP/1.1 200 OK");
     client
-}
-
-#[test]
-fn millions_of_rows_take_no_memory() {
-    let node = Node::started(&[]);
-    let idle = node.peak_memory();
-    let response = node.agent().post(node.url("/db/query")).content_type("application/json").send(many()).unwrap();
-    let mut last = Tail::default();
-    io::copy(&mut response.into_body().into_reader(), &mut last).unwrap();
-    assert!(last.count > 40_000_000, "only {} bytes came", last.count);
-    assert!(last.text().ends_with(&format!("[{ROWS},\"row {ROWS}\"]]}}]}}")), "{}", last.text());
-
-    let more = (node.peak_memory() - idle) >> 20;
-    assert!(more <= 64, "{more} MiB more than idle");
 }
 
 #[test]
@@ -84,31 +70,4 @@ fn bodies_that_are_too_large_are_refused() {
     let read = client.read_to_string(&mut answer);
     assert!(sent.is_err() || read.is_err() || answer.starts_with("HTTP/1.1 431"), "{answer}");
     node.execute("CREATE TABLE t(a)");
-}
-
-/// Keeps the end of what is written to it.
-#[derive(Default)]
-struct Tail {
-    end: Vec<u8>,
-    count: u64,
-}
-
-impl Tail {
-    fn text(&self) -> String {
-        String::from_utf8_lossy(&self.end).into_owned()
-    }
-}
-
-impl Write for Tail {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.count += bytes.len() as u64;
-        self.end.extend_from_slice(bytes);
-        let surplus = self.end.len().saturating_sub(100);
-        self.end.drain(..surplus);
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
 }

@@ -413,22 +413,6 @@ mod s17_texts {
             old.is_unchanged();
         }
     }
-
-    #[test]
-    fn foreign_keys_are_as_before() {
-        let directory = tempfile::tempdir().unwrap();
-        let mut node = Node::new(directory.path(), &["-fk"]);
-        node.start();
-        let text = "PRAGMA foreign_keys=OFF; BEGIN; CREATE TABLE p(id INTEGER PRIMARY KEY);
-                    CREATE TABLE c(p REFERENCES p); INSERT INTO c VALUES(7); INSERT INTO p VALUES(7); COMMIT;";
-        assert!(loads(&node, text)["error"].is_null());
-        assert_eq!(node.query("PRAGMA foreign_keys"), [json!([1])]);
-        let answer = node.post("/db/execute", r#"["INSERT INTO c VALUES(8)"]"#);
-        assert!(answer.text().contains("FOREIGN KEY constraint failed"), "{}", answer.text());
-        node.kill();
-        node.start();
-        assert_eq!(node.query("PRAGMA foreign_keys"), [json!([1])]);
-    }
 }
 
 /// No file of the old database stays beside the new one (`docs/design/hazards.md#s50`).

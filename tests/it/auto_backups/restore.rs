@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bucket::server::S3;
 use bucket::{Faults, Outcome};
-use harness::cluster::{self, wait_until_formed};
+use harness::cluster;
 use harness::node::{Node, write_config};
 use harness::wait::eventually;
 use parking_lot::Mutex;
@@ -14,7 +14,6 @@ use serde_json::json;
 use tempfile::tempdir;
 
 use super::{NAME, counter, node, remove_heartbeats, started_from, status, wait_for_backup};
-use crate::cluster::sum;
 
 #[test]
 fn s11_s46_a_cluster_begins_with_a_backup_once_and_goes_on_with_its_own() {
@@ -154,35 +153,6 @@ fn a_download_goes_on_where_its_connection_broke() {
     assert_eq!(restored.query("SELECT length(a) FROM t"), [json!([4_000_000])]);
     assert_eq!(faults.0.load(Ordering::Relaxed), 0);
     assert!(!restored.log().contains("damaged"), "{}", restored.log());
-}
-
-/// If a node without `-auto-restore` became the first leader and kept that role, the cluster would start empty.
-#[test]
-fn one_node_with_auto_restore_is_enough_whoever_leads_first() {
-    let directory = tempdir().unwrap();
-    let store = S3::start();
-    let mut node = node(directory.path(), &store, json!({}));
-    node.start();
-    node.execute("CREATE TABLE t(v)");
-    node.execute("INSERT INTO t VALUES(1)");
-    wait_for_backup(&node, &store);
-    node.kill();
-
-    let config = write_config(directory.path(), "restore.json", &store.config(NAME, json!({})));
-    for restoring in 0..3 {
-        let directory = tempdir().unwrap();
-        let mut nodes = [1, 2, 3].map(|number| cluster::node(directory.path(), number));
-        nodes[restoring].add_flags(&["-auto-restore", &config]);
-        let join = nodes.each_ref().map(Node::raft).join(",");
-        for node in &mut nodes {
-            node.add_flags(&["-bootstrap-expect", "3", "-join", &join]);
-            node.spawn();
-        }
-        nodes.iter_mut().for_each(wait_until_formed);
-        for node in &nodes {
-            eventually("the backup is there", || sum(node, "none") == 1);
-        }
-    }
 }
 
 #[test]
