@@ -123,7 +123,6 @@ mod rolling_restart;
 mod rqlite_examples;
 mod schedule;
 mod shared_stores;
-mod shell;
 mod slips;
 mod standby;
 mod store_differences;

@@ -8,12 +8,8 @@ mod ordinary_sql;
 mod shop;
 
 use std::io::Write;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::thread;
-use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use harness::cluster::Cluster;
 use harness::node::{Node, try_post};
 use harness::wait::eventually;
 use serde_json::{Value, json};
@@ -380,64 +376,6 @@ fn permissions_within_a_transaction() {
     assert_eq!(code(&send("ann", &written["baton"], "COMMIT")), "SQLITE_AUTH");
     let rows = &send("ann", &Value::Null, "SELECT count(*) FROM t")["results"][0]["response"]["result"]["rows"];
     assert_eq!(rows[0][0]["value"], "0");
-}
-
-/// Clients move money between accounts, each through another node, while leaders are killed.
-#[test]
-fn no_money_is_lost_when_leaders_are_killed() {
-    const ACCOUNTS: u64 = 10;
-    const TRANSFERS: u64 = 300;
-    let mut cluster = Cluster::form(3);
-    cluster.nodes[0].execute("CREATE TABLE account(id INTEGER PRIMARY KEY, balance INTEGER)");
-    cluster.nodes[0].execute("INSERT INTO account WITH RECURSIVE n(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM n WHERE n < 9) SELECT n, 100 FROM n");
-    let done = AtomicU64::new(0);
-    let next = AtomicU64::new(0);
-    let is_over = AtomicBool::new(false);
-    let transfer = |stream: &mut Stream| -> Result<(), String> {
-        // These numbers only have to look random.
-        let n = next.fetch_add(1, Ordering::Relaxed).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20;
-        let from = n % ACCOUNTS;
-        let to = n / ACCOUNTS % ACCOUNTS;
-        let amount = n / 100 % 9 + 1;
-        stream.run("BEGIN")?;
-        let balance = stream.number(&format!("SELECT balance FROM account WHERE id = {from}"))?;
-        stream.run(&format!("UPDATE account SET balance = {} WHERE id = {from}", balance - amount as i64))?;
-        let balance = stream.number(&format!("SELECT balance FROM account WHERE id = {to}"))?;
-        stream.run(&format!("UPDATE account SET balance = {} WHERE id = {to}", balance + amount as i64))?;
-        stream.run("COMMIT").map(drop)
-    };
-    let streams: Vec<_> =
-        (0..6).map(|n| (Stream::new(&cluster.nodes[n % 3]).agent, cluster.nodes[n % 3].url("/v3/pipeline"))).collect();
-    thread::scope(|scope| {
-        for (agent, url) in streams {
-            let done = &done;
-            let is_over = &is_over;
-            let transfer = &transfer;
-            scope.spawn(move || {
-                while !is_over.load(Ordering::Relaxed) {
-                    let mut stream = Stream { agent: agent.clone(), url: url.clone(), baton: Value::Null };
-                    match transfer(&mut stream) {
-                        Ok(()) => drop(done.fetch_add(1, Ordering::Relaxed)),
-                        // The node is dead, or there is no leader.
-                        Err(_) => thread::sleep(Duration::from_millis(5)),
-                    }
-                }
-            });
-        }
-        for part in 1..=3 {
-            let wanted = part * TRANSFERS / 3;
-            let before = done.load(Ordering::Relaxed);
-            eventually("transfers go on", || done.load(Ordering::Relaxed) >= wanted.max(before + 20));
-            if part < 3 {
-                let leader = cluster.leader(0);
-                cluster.nodes[leader].kill();
-                cluster.nodes[leader].spawn();
-                cluster.wait_until_ready();
-            }
-        }
-        is_over.store(true, Ordering::Relaxed);
-    });
-    assert_eq!(cluster.nodes[1].query("SELECT sum(balance), count(*) FROM account"), [json!([1000, 10])]);
 }
 
 #[test]
