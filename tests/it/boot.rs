@@ -48,11 +48,16 @@ fn a_booted_database_is_there_after_a_kill_and_nothing_of_before() {
 ///
 /// Source: `docs/reference/backup-and-restore.md`.
 #[test]
-fn a_boot_is_a_post_of_an_uncompressed_file() {
+fn a_boot_takes_neither_a_text_nor_a_compressed_file() {
     let node = Node::started(&[]);
     let good = database(3);
-    let answer = node.post("/boot", [&[0x1f, 0x8b, 8], good.as_slice()].concat());
-    assert_eq!((answer.status, &*answer.text()), (400, "invalid SQLite data: gzip-compressed, decompress it first\n"));
+    for (body, want) in [
+        (vec![b'x'; 5000], "invalid SQLite data\n"),
+        ([&[0x1f, 0x8b, 8], good.as_slice()].concat(), "invalid SQLite data: gzip-compressed, decompress it first\n"),
+    ] {
+        let answer = node.post("/boot", body);
+        assert_eq!((answer.status, &*answer.text()), (400, want));
+    }
     assert_eq!(node.request("GET", "/boot", &[], vec![]).status(), 405);
     assert_eq!(node.request("POST", "/boot/x", &[], good).status(), 404);
 }

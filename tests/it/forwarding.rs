@@ -1,5 +1,5 @@
-//! Requests to a follower, with real processes: levels and freshness of reads, redirects, queued writes, and
-//! connections that have died.
+//! Requests to a follower, with real processes: levels of reads, redirects, queued writes, and connections that have
+//! died.
 
 use std::io::BufReader;
 

@@ -1,5 +1,4 @@
-//! Only one process may use a node id. The tests copy flags and data directories of a node, and let nodes come back
-//! without their data.
+//! Only one process may use a node id. The tests copy the flags of a node, and let nodes come back without their data.
 
 use std::fs;
 use std::path::Path;
