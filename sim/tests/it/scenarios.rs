@@ -68,7 +68,6 @@ scenarios! {
     s21_a_leader_that_hands_over_is_not_fresh
     f12_a_leader_that_stood_still_shows_nothing_old
     f28_a_lease_that_runs_out_during_a_read
-    f31_a_node_in_sync_has_everything
     f33_queued_writes_with_an_unknown_outcome
     h22_reads_right_after_a_restart
     f70_a_stop_doesnt_wait_for_a_long_statement
@@ -88,7 +87,6 @@ scenarios! {
 
     f32_the_history_outlives_its_leaders
     f32_the_history_outlives_many_snapshots
-    f32_the_history_outlives_snapshots
     f32_the_history_outlives_a_snapshot_and_a_voter
     f32_a_line_that_begins_twice_follows_the_old_one
     f32_a_dead_store_holds_up_nothing

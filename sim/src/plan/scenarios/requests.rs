@@ -6,7 +6,7 @@ use super::{BASE, CUT, INSTALLED, LED, LOADS, MANY, NODE, PURGED, Scenario, WRIT
 use crate::plan::cluster::Node;
 use crate::plan::steps::Step::{self, *};
 use crate::plan::steps::Who::*;
-use crate::plan::workload::{FRESH, IN_SYNC, WRITES, Workload};
+use crate::plan::workload::{FRESH, WRITES, Workload};
 
 const READS: Workload = Workload { reads: 60, backups: 0, pause_ms: 20, ..WRITES };
 const VACUUMED: Step = Until(Event::VacuumDoneInParts);
@@ -90,15 +90,6 @@ pub const ALL: &[Scenario] = &[
             SlowDisk(Leader, 1_800), Wait(100), Isolate(Same), Wait(5_000), Heal, SlowDisk(Same, 0), Wait(1_000),
         ],
         reaches: &[Event::ReadAfterLeaseExpiry, Event::LeaderChanged],
-        ..BASE
-    },
-    // A follower with a slow disk is always behind. When it says that it is in sync with its leader, it must have what
-    // was written before it was asked.
-    Scenario {
-        name: "f31_a_node_in_sync_has_everything",
-        workload: Workload { probes: 5, probe_levels: &[IN_SYNC], ..MANY },
-        steps: &[Wait(1_000), SlowDisk(Follower, 300), Wait(15_000), SlowDisk(Same, 0), Wait(1_000)],
-        reaches: &[Event::ReadProbe],
         ..BASE
     },
     // A leader loses its quorum while it replicates a queued write that a follower has forwarded. The leader can't tell

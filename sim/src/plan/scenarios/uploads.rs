@@ -68,20 +68,8 @@ pub const ALL: &[Scenario] = &[
         ..BASE
     },
     // A node that was cut off gets a snapshot, and becomes the leader before the next upload. Its own log then lacks
-    // entries that aren't archived yet, so it fetches them from another node's log.
-    Scenario {
-        name: "f32_the_history_outlives_snapshots",
-        workload: Workload { pause_ms: 200, ..LED },
-        storage: Some(Storage { archive_ms: Some(30_000), ..STORAGE }),
-        steps: &[
-            Until(Event::TimelineBegun), Lead(Named("n2")), Isolate(Named("n3")), Away, PURGED, CUT, Rejoin(Same),
-            INSTALLED, Lead(Named("n3")), Wait(8_000),
-        ],
-        reaches: &[Event::SnapshotInstalled, Event::ArchiveLogOfAnotherNode],
-        at_most: &[(Event::Timeline, 1)],
-        ..BASE
-    },
-    // As in the previous scenario, but the first voter that the new leader asks for the entries is down.
+    // entries that aren't archived yet, so it fetches them from another node's log. The first voter that it asks is
+    // down.
     Scenario {
         name: "f32_the_history_outlives_a_snapshot_and_a_voter",
         workload: Workload { pause_ms: 200, ..LED },
