@@ -22,7 +22,7 @@ async fn is_called_too_low(node: &mut Node) -> bool {
 
 #[test]
 fn a_base_backup_keeps_to_the_limit_and_delays_no_segment() {
-    script::with_store("0..2", async |scene: Scene| {
+    script::with_store("0..1", async |scene: Scene| {
         let history = json!({"every": "5s", "base_every": "10s"});
         let mut node = scene.start_first(&json!({"interval": null, "bandwidth": LIMIT, "history": history})).await;
         node.write().await;

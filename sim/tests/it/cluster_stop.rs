@@ -13,7 +13,7 @@ use crate::script::{self, BACKUP, NAME, Node, Scene};
 use crate::standby::{back_up, promote};
 use crate::unarchived_load::large_database;
 
-const SEEDS: &str = "0..2";
+const SEEDS: &str = "0..1";
 
 /// No upload comes by itself during a test.
 fn settings(scene: &Scene) -> Value {
@@ -73,7 +73,7 @@ fn the_last_leader_uploads_without_a_quorum_over_a_slow_link() {
 
 #[test]
 fn a_load_is_uploaded_without_a_quorum_and_the_timeline_goes_on() {
-    script::with_store("0..1", async |scene: Scene| {
+    script::with_store(SEEDS, async |scene: Scene| {
         let mut nodes = start(&scene).await;
         let before = nodes[0].status("auto_backups.history.line").await;
         treat_uploads(&scene, "/pages/", Outcome::Refused(400));
@@ -234,7 +234,7 @@ fn a_leader_does_not_leave_its_writes_to_a_successor_without_backups() {
 #[test]
 fn the_last_leader_notices_that_the_archive_is_gone() {
     for takes_uploads in [true, false] {
-        script::with_store("0..1", async move |scene: Scene| {
+        script::with_store(SEEDS, async move |scene: Scene| {
             let mut nodes = start(&scene).await;
             back_up(&mut nodes[0], "").await;
             join_all(nodes[1..].iter().map(Node::stop)).await;

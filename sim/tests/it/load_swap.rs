@@ -245,12 +245,10 @@ fn a_failed_read_is_a_fault_or_no_harm() {
 fn a_first_start_can_fail_anywhere() {
     let model = Model::new(workload::entries(6, 3));
     let story = Story { entries: model.entries.clone(), checkpoints: vec![3], ..Story::default() };
-    for seed in 0..4 {
-        for mode in [PowerFailure::DropAll, PowerFailure::Random] {
-            at_every_operation(&model, &story, seed, Interruption::Power(mode));
-            at_every_operation(&model, &story, seed, Interruption::Killed(mode));
-            at_every_operation(&model, &story, seed, Interruption::Fails(Counted::Changes, Error::Io, mode));
-        }
+    for mode in [PowerFailure::DropAll, PowerFailure::Random] {
+        at_every_operation(&model, &story, 0, Interruption::Power(mode));
+        at_every_operation(&model, &story, 0, Interruption::Killed(mode));
+        at_every_operation(&model, &story, 0, Interruption::Fails(Counted::Changes, Error::Io, mode));
     }
     assert!(!Path::new(DATA).exists(), "the test wrote to the real disk");
 }

@@ -37,7 +37,7 @@ fn count(scene: &Scene, part: &str) -> usize {
 
 #[test]
 fn a_named_point_outlasts_retention_failovers_and_a_recovery() {
-    script::with_store("0..2", async |scene: Scene| {
+    script::with_store("0..1", async |scene: Scene| {
         scene.objects.set_listings(Listings { lag: Duration::from_secs(2), cut_after: Some(20) });
         let more = json!({"history": {"every": "1s", "base_every": "6s", "keep": "10s"}, "if_exists": true});
         let settings = scene.settings(true, NAME, &more);

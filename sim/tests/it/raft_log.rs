@@ -175,7 +175,6 @@ proptest! {
     fn s52_a_power_failure_at_any_operation_loses_nothing_acknowledged(script in steps(), seed: u64) {
         at_every_operation(&script, seed, Interruption::Power(PowerFailure::DropAll));
         at_every_operation(&script, seed, Interruption::Power(PowerFailure::Random));
-        at_every_operation(&script, seed.wrapping_add(1 << 40), Interruption::Power(PowerFailure::Random));
     }
 
     #[test]

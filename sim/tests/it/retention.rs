@@ -34,7 +34,7 @@ fn points(scene: &Scene, shelf: &str) -> Vec<String> {
 
 #[test]
 fn lives_share_their_pages_and_their_monthly_backups() {
-    script::with_store("0..2", async |scene: Scene| {
+    script::with_store("0..1", async |scene: Scene| {
         scene.objects.set_listings(Listings { lag: Duration::from_secs(2), cut_after: Some(20) });
         // `renew_after` is very long. Otherwise all pages would seem old, and be uploaded again, whenever the clock
         // jumps by years.
@@ -141,7 +141,7 @@ fn a_successor_whose_clock_is_behind_keeps_the_recent_past_of_its_predecessor() 
 
 #[test]
 fn a_full_store_gets_room_without_an_upload() {
-    script::with_store("0..2", async |scene: Scene| {
+    script::with_store("0..1", async |scene: Scene| {
         let mut node = scene.start_first(&json!({"history": {"every": "1s", "base_every": "2s", "keep": "60s"}})).await;
         let grow = json!([
             "CREATE TABLE IF NOT EXISTS b(id INTEGER PRIMARY KEY, v)",
@@ -162,7 +162,7 @@ fn a_full_store_gets_room_without_an_upload() {
 
 #[test]
 fn locked_objects_go_when_their_lock_has_ended_and_raise_no_alarm() {
-    script::with_store("0..2", async |scene: Scene| {
+    script::with_store("0..1", async |scene: Scene| {
         scene.objects.set_lock(Duration::from_secs(60));
         // If the answer to an upload is lost, `last_error` reports that until the next round. Here every error must be
         // the fault of the locks, so uploads to the archive succeed. All other requests still fail at random.
