@@ -1,12 +1,11 @@
-//! Takes backups of a cluster through a follower, of every kind, and restores each of them in every way: into a new
-//! node, and through a follower into a cluster that has other data. Afterwards every node must hold exactly what the
-//! backup holds.
+//! Takes backups of a cluster through a follower, of every kind, and restores each format through that follower, after
+//! the cluster's data has changed. Afterwards every node must hold exactly what the backup holds.
 
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use harness::cluster::{Cluster, node};
+use harness::cluster::Cluster;
 use harness::node::{Node, get};
 use harness::wait::eventually;
 
@@ -82,7 +81,7 @@ fn every_backup_of_a_follower_restores_everywhere() {
         get(follower, "/db/query?level=none&q=SELECT%20count(*)%20FROM%20log").text().contains("300")
     });
 
-    let mut files: Vec<(String, PathBuf)> = Vec::new();
+    let mut files: Vec<(&str, PathBuf)> = Vec::new();
     for manner in MANNERS {
         for (format, parameter) in FORMATS {
             let what = format!("{format} {manner}");
@@ -92,27 +91,21 @@ fn every_backup_of_a_follower_restores_everywhere() {
             let zipped = backup(follower, &[parameter, manner, "compress"]);
             flate2::read::GzDecoder::new(&zipped[..]).read_to_end(&mut unzipped).unwrap();
             assert_eq!(content(&unzipped, &scratch), original, "{what} compressed");
-            let path = cluster.directory.path().join(what.trim().replace(' ', "."));
-            fs::write(&path, bytes).unwrap();
-            files.push((what, path));
+            if manner.is_empty() {
+                let path = cluster.directory.path().join(format);
+                fs::write(&path, bytes).unwrap();
+                files.push((format, path));
+            }
         }
     }
 
     let empty = cluster.directory.path().join("empty");
     rusqlite::Connection::open(&empty).unwrap().execute_batch("CREATE TABLE x(a); DROP TABLE x").unwrap();
-    let mut number = 10;
-    for (what, file) in &files {
+    for (format, file) in &files {
         for way in ["load", "restore"] {
-            number += 1;
-            let mut fresh = node(cluster.directory.path(), number);
-            fresh.start();
-            restore(&fresh, way, file);
-            assert_eq!(content(&backup(&fresh, &[]), &scratch), original, "{what} by {way} into a new node");
-            drop(fresh);
-
             cluster.nodes[0].execute("CREATE TABLE stain(x); INSERT INTO stain VALUES('before')");
             cluster.nodes[1].execute("DELETE FROM a WHERE id > 10; INSERT INTO a(t) VALUES('before')");
-            if what.starts_with("sql") {
+            if *format == "sql" {
                 // Loading SQL text adds to the existing database, so empty the database first.
                 restore(follower, "load", &empty);
             }

@@ -58,14 +58,16 @@ impl Old {
 
     #[track_caller]
     fn is_unchanged(&mut self) {
-        for _ in 0..2 {
+        for is_restarted in [false, true] {
+            if is_restarted {
+                self.node.kill();
+                self.node.start();
+            }
             assert_eq!(self.node.query("SELECT a FROM old"), [json!(["still here"])]);
             assert_eq!(self.node.query("SELECT count(*) FROM sqlite_schema"), [json!([1])]);
             wait_until_empty(&self.node);
             let databases = databases(&self.node);
             assert_eq!(databases, ["1.sqlite", "1.sqlite-sums", "1.sqlite-wal"]);
-            self.node.kill();
-            self.node.start();
         }
     }
 }

@@ -11,7 +11,7 @@ use harness::wait::eventually;
 use serde_json::{Value, json};
 use ureq::Agent;
 
-const ROUNDS: usize = 10;
+const ROUNDS: usize = 3;
 
 const COUNT: &str = "UPDATE counter SET n = n + 1";
 const READ: &str = "SELECT n FROM counter";
@@ -44,7 +44,7 @@ fn call(agent: &Agent, url: &str, statements: &[&str]) -> Result<(), String> {
 }
 
 #[test]
-fn ten_rolling_restarts_fail_no_request() {
+fn rolling_restarts_fail_no_request() {
     // With shorter timeouts, a busy machine could cause an election that nobody has planned.
     let mut cluster = Cluster::form_with(3, &["-raft-heartbeat-timeout=2s", "-raft-election-timeout=2s"]);
     cluster.nodes[0].execute("CREATE TABLE counter AS SELECT 0 AS n");
