@@ -214,6 +214,8 @@ fn no_pragma_changes_the_writers_connection() {
     node.run("CREATE TABLE t(v)");
     for pragma in pragmas(&mut node) {
         let allowed = DATA_PRAGMAS.contains(&pragma.as_str());
+        let before = settings(&mut node);
+        let content = node.content();
         for sql in [
             format!("PRAGMA {pragma}"),
             format!("PRAGMA main.{pragma}"),
@@ -222,8 +224,6 @@ fn no_pragma_changes_the_writers_connection() {
             format!("/**/ PRAGMA {}(1)", pragma.to_uppercase()),
             format!("EXPLAIN PRAGMA {pragma}=1"),
         ] {
-            let before = settings(&mut node);
-            let content = node.content();
             node.run(&sql);
             // These four may change something: it is replicated state, which is the same on all nodes.
             if !["application_id", "foreign_keys", "optimize", "user_version"].contains(&pragma.as_str()) {

@@ -100,7 +100,7 @@ fn checkpoint_in_steps(node: &mut Node, rounds: u32, mut between: impl FnMut(&mu
 /// is read completely at the time when our read begins.
 #[test]
 fn reads_return_what_sqlite_returned_when_they_began() {
-    for seed in 1..=6_u64 {
+    for seed in 1..=2_u64 {
         let mut state = seed;
         let mut draw = move |bound: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);

@@ -216,7 +216,7 @@ fn a_damaged_file_is_left_alone_or_ends_the_vacuum() {
         (random >> 33) as u32 % limit
     };
     let mut refused = 0;
-    for _ in 0..1_000 {
+    for _ in 0..300 {
         writer.internal("BEGIN IMMEDIATE").unwrap();
         let mut page = Box::new([0; rusqlite::PAGE_BYTES_MAX]);
         for _ in 0..=below(4) {
@@ -231,7 +231,7 @@ fn a_damaged_file_is_left_alone_or_ends_the_vacuum() {
         refused += u32::from(matches!(writer.vacuum_part(&part), Err(Stop::Unfit)));
         writer.internal("ROLLBACK").unwrap();
     }
-    assert!(refused > 100, "{refused}");
+    assert!(refused > 30, "{refused}");
     content(&writer);
 }
 

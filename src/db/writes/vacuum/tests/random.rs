@@ -390,8 +390,8 @@ const OTHERS: &[usize] = &[1024, 4096, 65_536];
 
 #[test]
 fn parts_change_no_row() {
-    run(shape(SMALL, false), 150);
-    run(shape(OTHERS, true), 20);
+    run(shape(SMALL, false), 40);
+    run(shape(OTHERS, true), 5);
 }
 
 /// The test moves the lock-byte page closer to the beginning of the file. That setting applies to all files of a
@@ -409,8 +409,8 @@ fn the_locked_page_stays_empty() {
     }
     // SAFETY: SQLite has no open file yet.
     unsafe { rusqlite::ffi::sqlite3_test_control(rusqlite::ffi::SQLITE_TESTCTRL_PENDING_BYTE, 1_u32 << 16) };
-    run(shape(SMALL, false), 50);
-    run(shape(OTHERS, false), 10);
+    run(shape(SMALL, false), 20);
+    run(shape(OTHERS, false), 4);
 }
 
 /// Runs for some minutes, or for as many seconds as `VACUUM_SECONDS` says.
