@@ -1,6 +1,7 @@
 //! The traits for everything outside a node ([`world`]), and small pieces that all crates share.
 
 pub mod column_names;
+pub mod encoding;
 pub mod escape;
 pub mod format_version;
 pub mod go;

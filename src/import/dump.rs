@@ -6,13 +6,14 @@
 //! syntax error, which doesn't tell the user what is wrong.
 
 use std::borrow::Cow;
-use std::io::{Read, Write};
+use std::io::{Read, Seek, Write};
 
 use super::foreign_keys::{self, PragmaCheck};
-use super::origin::Origin;
+use super::origin::{Origin, refuse_binary_dump};
 use super::own_dump::{self, TextEncoding};
 use super::rqlite_dump::Mender;
-use super::{Error, encoding, stray_characters};
+use super::{Error, stray_characters};
+use rqlite_base::encoding::{self, DetectedEncoding, UTF_8};
 pub use rqlite_base::sql::dump::LENGTH_MAX;
 use rqlite_base::sql::{Class, Splitter, TOKEN_BYTES, Token, bytes_to_prepare, classify, tokens};
 
@@ -121,6 +122,25 @@ impl Default for Options {
             preparing_max: usize::MAX,
         }
     }
+}
+
+/// Finds out the encoding of an SQL text.
+///
+/// SQLite doesn't validate strings, so a node's dump is UTF-8 even if some of its bytes aren't. A node says so with a
+/// pragma. If the text only looks like a node's dump, as those of rqlite do, UTF-8 is returned as a guess.
+pub fn detect_encoding(mut text: impl Read + Seek) -> Result<DetectedEncoding, Error> {
+    let mut start = Vec::new();
+    (&mut text).take(CHUNK_BYTES as u64).read_to_end(&mut start).map_err(Error::Read)?;
+    text.rewind().map_err(Error::Read)?;
+    refuse_binary_dump(&start)?;
+    if own_dump::names_encoding(&start) {
+        return Ok(DetectedEncoding { encoding: UTF_8, guessed_from: None });
+    }
+    if own_dump::is_written_by_a_node(&start) {
+        let guessed_from = encoding::first_invalid_line(text).map_err(Error::Read)?;
+        return Ok(DetectedEncoding { encoding: UTF_8, guessed_from });
+    }
+    Ok(encoding::detect(text)?)
 }
 
 /// Refuses a statement with so many tokens that SQLite would need more than `preparing_max` bytes to prepare it.

@@ -15,7 +15,6 @@
 
 pub mod compression;
 pub mod dump;
-pub mod encoding;
 pub mod foreign_keys;
 pub mod origin;
 pub mod own_dump;
@@ -26,6 +25,8 @@ pub mod words;
 mod rqlite_dump;
 
 use std::io;
+
+use rqlite_base::encoding;
 
 /// Why a file can't be used. The message is written for the user, and names the remedy if there is one.
 #[derive(Debug, thiserror::Error)]
@@ -42,6 +43,15 @@ pub enum Error {
     Read(#[source] io::Error),
     #[error("write: {0}")]
     Write(#[source] io::Error),
+}
+
+impl From<encoding::Error> for Error {
+    fn from(error: encoding::Error) -> Error {
+        match error {
+            encoding::Error::Read(error) => Error::reading(error),
+            other => Error::Unusable(other.to_string()),
+        }
+    }
 }
 
 impl Error {

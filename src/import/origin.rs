@@ -1,7 +1,16 @@
 //! Detects SQL in the dialect of another database. SQLite would report just a syntax error, which doesn't tell the user
 //! what is wrong.
 
+use super::Error;
 use rqlite_base::sql::{Token, words};
+
+/// Fails if a file that begins with `start` is a dump in the binary format of PostgreSQL's own tools.
+pub(crate) fn refuse_binary_dump(start: &[u8]) -> Result<(), Error> {
+    if start.starts_with(b"PGDMP") {
+        return Err(Error::Foreign(Origin::PostgreSql.message().replacen("SQL", "a dump", 1)));
+    }
+    Ok(())
+}
 
 /// The database that a text comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -225,22 +225,23 @@ fn texts_never_change_with_the_encoding() {
 /// Earlier versions wrote the bytes of each string into the dump unescaped, even if they weren't valid UTF-8.
 #[test]
 #[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
-fn older_dumps_load_unless_they_may_be_in_a_code_page() {
+fn older_dumps_load_byte_for_byte() {
     let setup = Setup::new();
     let older = |name: &str, value: &[u8]| {
         [format!("{HEADER}CREATE TABLE t(a);\nINSERT INTO {name} VALUES('").as_bytes(), value, b"');\nCOMMIT;\n"]
             .concat()
     };
-    let mixed = b"\xc3\xbc\xc3\x9f\xfc";
-    let latin = b"M\xfcller";
-    for (value, want) in [(&mixed[..], "C3BCC39FFC\n"), (b"\x01\x02\x03\x04\x05\xff", "0102030405FF\n")] {
-        load_into_new(&setup.node, &older("\"t\"", value));
+    let latin = b"M\xfcller".as_slice();
+    for (value, want) in [(latin, "4DFC6C6C6572\n"), (b"\xc3\xbc\x01\xfc".as_slice(), "C3BC01FC\n")] {
+        make_new(&setup.node);
+        let answer = setup.node.post("/db/load", older("\"t\"", value)).text();
+        assert!(answer.contains(r#""warnings":["line 4 of the dump isn't UTF-8"#), "{answer}");
         assert_eq!(setup.ask("SELECT hex(a) FROM t;"), want);
     }
+    // A node quotes the table's name, so this text is from another program.
     make_new(&setup.node);
-    assert_eq!(setup.node.post("/db/load", older("t", mixed)).status, 400);
-    assert!(setup.node.post("/db/load", older("\"t\"", latin)).text().contains("add ?encoding=utf-8"));
-    assert!(setup.node.post("/db/load?encoding=utf-8", older("\"t\"", latin)).is_success());
+    assert!(setup.node.post("/db/load", older("t", latin)).text().contains("add ?encoding=utf-8"));
+    assert!(setup.node.post("/db/load?encoding=utf-8", older("t", latin)).is_success());
     assert_eq!(setup.ask("SELECT hex(a) FROM t;"), "4DFC6C6C6572\n");
 }
 

@@ -9,9 +9,7 @@ use std::io::{BufRead, BufReader, Read};
 use super::cell::{Cell, Form, Row};
 use super::escapes;
 use crate::Error;
-use crate::encoding::{DetectedEncoding, Utf8};
-
-const UTF_8: DetectedEncoding = DetectedEncoding { encoding: encoding_rs::UTF_8, has_bom: false, guessed_from: None };
+use rqlite_base::encoding::{UTF_8, Utf8};
 
 /// The maximum number of columns in a spreadsheet.
 pub(crate) const COLUMNS_MAX: usize = 16_384;

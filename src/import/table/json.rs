@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 
 use super::cell::{Cell, Form, Row, TakeRow};
 use crate::Error;
-use crate::encoding::Utf8;
+use rqlite_base::encoding::Utf8;
 
 /// A table can't have more columns in SQLite.
 const COLUMNS_MAX: usize = 2000;

@@ -7,8 +7,8 @@ use super::csv::UNIT;
 use super::dates::DateFormat;
 use super::numbers::Decimal;
 use crate::Error;
-use crate::encoding::DetectedEncoding;
 use crate::words;
+use rqlite_base::encoding::DetectedEncoding;
 
 /// How much memory the reader of a table may take.
 #[derive(Clone, Copy, Debug)]

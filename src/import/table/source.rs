@@ -8,7 +8,8 @@ use super::json;
 use super::options::{Limits, Options};
 use super::workbook::{self, Sheet};
 use crate::Error;
-use crate::encoding::{self, DetectedEncoding, Utf8};
+use crate::origin::refuse_binary_dump;
+use rqlite_base::encoding::{self, DetectedEncoding, Utf8};
 use rqlite_base::escape;
 use rqlite_base::sql::words;
 
@@ -45,12 +46,17 @@ impl<R: Read + Seek> Source<R> {
         if head.starts_with(b"SQLite format 3") || head.starts_with(b"%PDF") {
             refuse_non_tables(&String::from_utf8_lossy(&head))?;
         }
+        refuse_binary_dump(&head)?;
         if options.sheet.is_some() {
             return Err(Error::unusable("--sheet is for workbooks, and this file is none"));
         }
-        let found = options.encoding.map_or_else(|| encoding::detect(from_start(&mut file)?), Ok)?;
+        let found = match options.encoding {
+            Some(named) => named,
+            None => encoding::detect(from_start(&mut file)?)?,
+        };
         let mut start = Vec::new();
-        Utf8::new(from_start(&mut file)?, found).take(SAMPLE_BYTES).read_to_end(&mut start).map_err(Error::reading)?;
+        let text = Utf8::new(from_start(&mut file)?, found.encoding);
+        text.take(SAMPLE_BYTES).read_to_end(&mut start).map_err(Error::reading)?;
         let start = String::from_utf8_lossy(&start);
         let name = found.encoding.name();
         if !options.is_exact && options.escapes != Some(true) {
@@ -84,7 +90,9 @@ impl<R: Read + Seek> Source<R> {
     pub(crate) fn for_each_row(&mut self, take: TakeRow<'_>) -> Result<u64, Error> {
         let (text, row_max, format) = match self {
             Source::Sheet(sheet) => return sheet.for_each_row(take),
-            Source::Text { file, found, row_max, format } => (Utf8::new(from_start(file)?, *found), *row_max, format),
+            Source::Text { file, found, row_max, format } => {
+                (Utf8::new(from_start(file)?, found.encoding), *row_max, format)
+            }
         };
         match format {
             Format::Json { is_array, names } => json::for_each_row(text, *is_array, row_max, names, take),

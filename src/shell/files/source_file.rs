@@ -12,10 +12,10 @@ use rusqlite::{Connection, ErrorCode, OpenFlags};
 use tempfile::NamedTempFile;
 
 use crate::error::{Cause, Error};
+use rqlite_base::encoding::{DetectedEncoding, UTF_8, Utf8};
 use rqlite_db::setup;
 use rqlite_import::compression::{self, CompressionFormat};
 use rqlite_import::dump::{self, Options};
-use rqlite_import::encoding::{self, DetectedEncoding, Utf8};
 
 /// The first bytes of a database file.
 const MAGIC: &[u8; 13] = b"SQLite format";
@@ -83,27 +83,30 @@ pub(crate) fn open_sql(path: &Path, encoding: Option<&str>) -> Result<BufReader<
         return Err(Error::Usage(format!("{} is a database; .restore loads it", path.display())));
     }
     let found = match encoding {
-        Some(name) => DetectedEncoding::named(name),
-        None => encoding::detect(&mut file),
+        Some(name) => DetectedEncoding::named(name).map_err(rqlite_import::Error::from),
+        None => dump::detect_encoding(&mut file),
     };
     let found = found.map_err(Error::file_content(path))?;
     if let Some(line) = found.guessed_from {
         let name = path.display();
         let encoding = found.encoding.name().to_lowercase();
-        return Err(Error::Usage(format!(
-            "{name}: line {line} isn't UTF-8, and nothing was run; if the text is in {encoding}, use --encoding {encoding}"
-        )));
+        let remedy = if found.encoding == UTF_8 {
+            ".restore loads a node's dump byte for byte, and --encoding names a code page".to_string()
+        } else {
+            format!("if the text is in {encoding}, use --encoding {encoding}")
+        };
+        return Err(Error::Usage(format!("{name}: line {line} isn't UTF-8, and nothing was run; {remedy}")));
     }
     file.rewind().map_err(Error::file("read", path))?;
     // The whole text is checked first. A dump of another database begins with DROP TABLE, which would succeed before
     // the first foreign statement fails.
     if let Err(error @ rqlite_import::Error::Foreign(_)) =
-        dump::clean(Utf8::new(&file, found), Options::default(), None)
+        dump::clean(Utf8::new(&file, found.encoding), Options::default(), None)
     {
         return Err(Error::file_content(path)(error));
     }
     file.rewind().map_err(Error::file("read", path))?;
-    Ok(BufReader::new(Utf8::new(file, found)))
+    Ok(BufReader::new(Utf8::new(file, found.encoding)))
 }
 
 /// Returns the first bytes of a file.

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use crate::error::{Error, LENGTH_MAX};
 use crate::terminal::editor::{Editor, Next};
 
-use rqlite_import::encoding::{self, Utf8};
+use rqlite_base::encoding::{self, Utf8};
 
 /// Where the shell gets its lines.
 pub(crate) enum Input {
@@ -24,12 +24,12 @@ impl Input {
         let (sender, lines) = mpsc::channel(1);
         std::thread::spawn(move || {
             let mut stdin = io::stdin().lock();
-            // PowerShell writes UTF-16, which the first bytes reveal. Code pages aren't detected, because that needs
+            // PowerShell writes UTF-16, which its byte-order mark reveals. Code pages aren't detected, because that needs
             // the whole input, and the program that writes to the pipe may wait for each result before it continues.
-            let found = stdin.fill_buf().ok().and_then(encoding::unicode);
+            let found = encoding::from_start(stdin.fill_buf().unwrap_or_default());
             match found {
-                Some(found) => pass_lines(&mut BufReader::new(Utf8::new(stdin, found)), &sender),
-                None => pass_lines(&mut stdin, &sender),
+                Ok(found) => pass_lines(&mut BufReader::new(Utf8::new(stdin, found)), &sender),
+                Err(error) => drop(sender.blocking_send(Err(Error::Usage(error.to_string())))),
             }
         });
         Input::Pipe(lines)

@@ -94,7 +94,7 @@ pub struct Loaded {
     /// The results of SQL text.
     pub executed: Option<Executed>,
     /// Warnings about a database file: which indexes were rebuilt, and which constraints don't hold with this version
-    /// of SQLite.
+    /// of SQLite. For a dump: that it has bytes which aren't UTF-8.
     pub warnings: Vec<String>,
 }
 
@@ -160,7 +160,9 @@ impl Loads {
             LoadContent::Database => {
                 (self.uploads.check_received(file.path(), &mut received, permit.clone()).await?, None)
             }
-            LoadContent::Sql | LoadContent::Undo => (Vec::new(), self.prepare_text(&file, &mut received).await?),
+            LoadContent::Sql | LoadContent::Undo => {
+                (Vec::from_iter(received.warning.take()), self.prepare_text(&file, &mut received).await?)
+            }
         };
 
         // From here on the load is in the log, so it runs to its end even if the client disconnects.

@@ -75,6 +75,8 @@ pub(crate) struct Received {
     pub(crate) is_archived_as_base: bool,
     /// Whether a SQL text has values that would change in a database with another encoding.
     depends_on_encoding: bool,
+    /// What the client has to be told about the encoding of a SQL text.
+    pub(crate) warning: Option<String>,
 }
 
 impl Received {

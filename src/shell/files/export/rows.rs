@@ -14,9 +14,9 @@ use std::borrow::Cow;
 use std::io::{self, Read};
 
 use jiter::{Jiter, JiterResult, Peek};
+use rqlite_base::encoding;
 use rqlite_base::sql::dump::TextEncoding;
 use rqlite_base::sql::identifier;
-use rqlite_import::encoding;
 
 use crate::connection::results::{Names, Spool};
 use crate::error::Error;

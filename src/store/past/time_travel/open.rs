@@ -41,10 +41,12 @@ impl TimeTravel {
             return self.open_file(file, None, permit).await;
         }
         let (built, _, executed) = self.uploads.build(file.path(), &received).await?;
-        match executed.results.into_iter().next() {
-            Some(StatementResult::Error(error)) => Err(Error::InvalidData(error.message)),
-            _ => self.open_file(built, None, permit).await,
+        if let Some(StatementResult::Error(error)) = executed.results.into_iter().next() {
+            return Err(Error::InvalidData(error.message));
         }
+        let (copy, mut warnings) = self.open_file(built, None, permit).await?;
+        warnings.extend(received.warning);
+        Ok((copy, warnings))
     }
 
     /// Opens a copy of the database as it is now. Only the leader can do this.

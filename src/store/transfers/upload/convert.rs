@@ -7,13 +7,13 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use encoding_rs::UTF_8;
 use sha2::{Digest, Sha256};
 
 use super::{Received, SPACE_CHECK_BYTES, UploadWriter, Uploads};
 use crate::Error;
 use crate::statements::execute::check_pragma;
 use crate::upkeep::free_space::FreeSpace;
+use rqlite_base::encoding::{BOM, DetectedEncoding, UTF_8, Utf8};
 use rqlite_base::world::lanes::check_cancelled;
 use rqlite_base::world::{Disk, File, Lane, Open};
 use rqlite_db::check;
@@ -21,7 +21,6 @@ use rqlite_db::command::LoadContent;
 use rqlite_db::temporary::TemporaryFile;
 use rqlite_import::compression::{self, CompressionFormat};
 use rqlite_import::dump::{self, Options, TextSummary};
-use rqlite_import::encoding::{self, DetectedEncoding, Utf8};
 use rqlite_import::{Error as ImportError, own_dump};
 
 /// Number of bytes that are read to find out the type of a file. They are also checked for a pragma that rqlite refuses
@@ -62,7 +61,7 @@ impl Uploads {
         let converter = self.converter(LAYERS_MAX + 1);
         let taken = lane.call_cancellable(move |()| {
             let _permit = permit;
-            let found = encoding.as_deref().map(DetectedEncoding::named).transpose()?;
+            let found = encoding.as_deref().map(DetectedEncoding::named).transpose().map_err(ImportError::from)?;
             converter.convert(file, received, found, options)
         });
         taken.await.map_err(|failure| self.refused(failure))
@@ -146,17 +145,10 @@ impl Converter {
         let text = self.open(file.path())?;
         let found = match found {
             Some(found) => found,
-            None => encoding::detect(FileReader::new(&*text)?)?,
+            None => dump::detect_encoding(FileReader::new(&*text)?)?,
         };
-        if let Some(line) = found.guessed_from {
-            let name = found.encoding.name().to_lowercase();
-            let why = format!(
-                "line {line} of the SQL text isn't UTF-8. If the text is in {name}, add ?encoding={name}; to keep all bytes as \
-                 they are, add ?encoding=utf-8"
-            );
-            return Err(ImportError::Unusable(why).into());
-        }
-        let content = dump::clean(Utf8::new(FileReader::new(&*text)?, found), options, None)?;
+        let warning = check_guess(found)?;
+        let content = dump::clean(Utf8::new(FileReader::new(&*text)?, found.encoding), options, None)?;
         if content.statements == 0 && !content.has_only_returns {
             // Every statement was skipped. If the text begins with a pragma that rqlite refuses, the client gets
             // rqlite's error for it.
@@ -166,16 +158,16 @@ impl Converter {
         }
         let TextSummary { has_only_returns, has_late_pragma, text_encoding, depends_on_encoding, .. } = content;
         let text_encoding = text_encoding.unwrap_or_default();
-        if found.encoding == UTF_8 && !found.has_bom && content.is_clean() {
-            return Ok((file, Received { text_encoding, depends_on_encoding, ..received }));
+        if found.encoding == UTF_8 && !head.starts_with(BOM) && content.is_clean() {
+            return Ok((file, Received { text_encoding, depends_on_encoding, warning, ..received }));
         }
         let has_dumped_virtual_tables = content.has_dumped_virtual_tables;
         let options = Options { has_only_returns, has_late_pragma, has_dumped_virtual_tables, ..options };
         let (file, received) = self.write(|to| {
-            let text = Utf8::new(FileReader::new(&*text)?, found);
+            let text = Utf8::new(FileReader::new(&*text)?, found.encoding);
             dump::clean(text, options, Some(to)).map(drop)
         })?;
-        Ok((file, Received { text_encoding, depends_on_encoding, ..received }))
+        Ok((file, Received { text_encoding, depends_on_encoding, warning, ..received }))
     }
 
     /// Unpacks a file. A zip archive is left as it is if `is_whole` returns true for it, as for a workbook.
@@ -224,6 +216,22 @@ impl Converter {
         written?;
         Ok((file, writing.receiver.finish(LoadContent::Sql)))
     }
+}
+
+/// Refuses a text whose code page is only a guess. A node's dump keeps its bytes instead, and a warning is returned.
+fn check_guess(found: DetectedEncoding) -> Result<Option<String>, ImportError> {
+    let Some(line) = found.guessed_from else { return Ok(None) };
+    if found.encoding == UTF_8 {
+        return Ok(Some(format!(
+            "line {line} of the dump isn't UTF-8, and its bytes are kept as they are; if an editor has saved the dump in a \
+             code page, its texts are wrong until you load it again with that encoding"
+        )));
+    }
+    let name = found.encoding.name().to_lowercase();
+    Err(ImportError::Unusable(format!(
+        "line {line} of the SQL text isn't UTF-8. If the text is in {name}, add ?encoding={name}; to keep all bytes as they \
+         are, add ?encoding=utf-8"
+    )))
 }
 
 /// Reads a file from its beginning.
