@@ -10,6 +10,7 @@ use serde::de::{IntoDeserializer, value};
 use super::cache::{CacheEntry, Digest, PasswordCache, Verdict};
 use super::hash::{self, Hash};
 use super::{Credentials, NoPassword, Permission};
+use rqlite_base::encoding;
 use rqlite_base::go::json::{self, ConfigError};
 use rqlite_base::reload::ReadError;
 
@@ -49,6 +50,8 @@ pub enum Error {
     #[error(transparent)]
     Read(#[from] ReadError),
     #[error(transparent)]
+    Encoding(#[from] encoding::Error),
+    #[error(transparent)]
     Json(#[from] ConfigError),
     #[error("entry {0} has no \"username\"; give it one, or remove the entry")]
     NoName(usize),
@@ -64,7 +67,7 @@ pub enum Error {
 impl Users {
     /// Parses the file. `cache` keeps the results of earlier checks across reloads.
     pub fn parse(text: &[u8], cache: &Arc<PasswordCache>) -> Result<Self, Error> {
-        let text = String::from_utf8_lossy(text);
+        let text = encoding::decode(text)?;
         let value = serde_json::from_str(&text).map_err(|error| syntax_error(&text, error))?;
         let records: Vec<Record> = json::decode(value)?;
         check_complete(&records)?;
@@ -284,6 +287,9 @@ mod tests {
     fn errors_say_what_is_wrong() {
         check("", "EOF");
         check("[", "unexpected EOF");
+        check("\u{feff}[", "unexpected EOF");
+        let latin = Users::parse(b"[\n\"M\xfcller\"]", &Arc::default()).err().unwrap().to_string();
+        assert!(latin.starts_with("line 2 has a character that isn't UTF-8"), "{latin}");
         check("[}", "invalid character '}' looking for beginning of value");
         check(r#"[{"username": "a", "password": "$2b$x"}]"#, r#"password hash of user "a": "#);
         for password in ["", r#", "password": """#, r#", "password": null"#] {

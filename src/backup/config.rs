@@ -17,6 +17,7 @@ use crate::archive::retention::tiers::Tiers;
 use crate::archive::settings::ArchiveSettings;
 use crate::recovery::restore_error::Cause;
 use crate::recovery::target::Target;
+use rqlite_base::encoding;
 use rqlite_base::go;
 use rqlite_base::go::json::{decode, decode_ignoring, duration, parse};
 use rqlite_base::reload;
@@ -242,7 +243,7 @@ pub fn backup(world: &World, path: &Path) -> Result<Backup, Error> {
 
 /// Parses the configuration file of `-auto-backup` at `path`, which contains `bytes`.
 pub fn backup_in(world: &World, path: &Path, bytes: &[u8]) -> Result<Backup, Cause> {
-    parse_backup(&expand(world, path, bytes))
+    parse_backup(&expand(world, path, &encoding::decode(bytes)?))
 }
 
 /// Reads the configuration file of `-auto-restore` at `path`.
@@ -295,7 +296,8 @@ fn read<T>(world: &World, path: &Path, file: &str, parse: fn(&str) -> Result<T, 
     if bytes.starts_with(rqlite_db::check::MAGIC) {
         return Err(invalid(file)("this is a database, not a file of settings; load it with .restore in the shell"));
     }
-    parse(&expand(world, path, &bytes)).map_err(invalid(file))
+    let text = encoding::decode(&bytes).map_err(invalid(file))?;
+    parse(&expand(world, path, &text)).map_err(invalid(file))
 }
 
 /// Returns a function that turns an error about the settings in `file` into an [`Error`].
@@ -303,9 +305,9 @@ pub(crate) fn invalid<E: Into<Cause>>(file: &str) -> impl Fn(E) -> Error {
     move |error| Error::Invalid { file: file.into(), source: error.into() }
 }
 
-/// Returns the text of the file at `path`, with environment variables replaced by their values.
-fn expand(world: &World, path: &Path, bytes: &[u8]) -> String {
-    go::expand(&String::from_utf8_lossy(bytes), |name| {
+/// Returns the `text` of the file at `path`, with environment variables replaced by their values.
+fn expand(world: &World, path: &Path, text: &str) -> String {
+    go::expand(text, |name| {
         let value = world.host.env(name);
         if value.is_none() {
             tracing::warn!("{} contains ${name}, but there is no such environment variable", path.display());

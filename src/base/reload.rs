@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use crate::encoding;
 use crate::world::disk::read_small;
 use crate::world::panics::contain;
 use crate::world::{Disk, Lane, World};
@@ -17,13 +18,15 @@ use crate::world::{Disk, Lane, World};
 /// How often the files are read, to see whether they have changed.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A file can't be read. The messages are Go's.
+/// A file can't be read. The messages that begin with `open` are Go's.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadError {
     #[error("open {}: no such file or directory", .0.display())]
     Missing(PathBuf),
     #[error("open {}: {source}", file.display())]
     Io { file: PathBuf, source: io::Error },
+    #[error("{}: {source}", file.display())]
+    Encoding { file: PathBuf, source: encoding::Error },
 }
 
 type Contents = Result<Vec<Vec<u8>>, ReadError>;
@@ -170,4 +173,9 @@ fn contents(disk: &dyn Disk, files: &[PathBuf]) -> Contents {
 pub fn content(disk: &dyn Disk, file: &Path) -> Result<Vec<u8>, ReadError> {
     let bytes = read_small(disk, file).map_err(|source| ReadError::Io { file: file.into(), source })?;
     bytes.ok_or_else(|| ReadError::Missing(file.into()))
+}
+
+/// Reads a small file of text.
+pub fn text(disk: &dyn Disk, file: &Path) -> Result<String, ReadError> {
+    encoding::decode(&content(disk, file)?).map_err(|source| ReadError::Encoding { file: file.into(), source })
 }

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::registry::{ConfigError, Leader, Registry};
+use rqlite_base::encoding;
 use rqlite_base::go;
 use rqlite_base::go::json::parse;
 use rqlite_base::secret::Secret;
@@ -235,7 +236,7 @@ fn read(world: &World, options: &Options) -> io::Result<Option<String>> {
                 return Err(io::Error::other("the file is too large"));
             }
             let bytes = read_small(&*world.disk, file)?.unwrap_or_default();
-            String::from_utf8(bytes).map(Some).map_err(io::Error::other)
+            encoding::decode(&bytes).map(Some).map_err(io::Error::other)
         }
         Ok(_) if is_path => Err(io::ErrorKind::IsADirectory.into()),
         Err(error) if is_path => Err(error),

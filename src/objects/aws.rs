@@ -1,5 +1,6 @@
 //! Settings that AWS's own tools also read: environment variables, and the files in `~/.aws`.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
@@ -7,6 +8,7 @@ use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey as Key};
 use super::Error;
 use super::availability::read_keys;
 use super::profile::Sections;
+use rqlite_base::encoding;
 use rqlite_base::secret::Secret;
 use rqlite_base::world::World;
 
@@ -131,9 +133,10 @@ impl Profile {
         let mut sections = |variable: &str, usual: &str| {
             let given = non_empty(world.host.env(variable)).map(PathBuf::from);
             let path = given.or_else(|| Some(Path::new(&world.host.env("HOME")?).join(".aws").join(usual)))?;
-            let read = read_keys(&*world.disk, &path);
-            let bytes = read.map_err(|error| unreadable = Some(format!("{}: {error}", path.display()))).ok()??;
-            Some(Sections::parse(&String::from_utf8_lossy(&bytes)))
+            let read = read_keys(&*world.disk, &path).transpose()?;
+            let read = read.and_then(|bytes| encoding::decode(&bytes).map_err(io::Error::other));
+            let text = read.map_err(|error| unreadable = Some(format!("{}: {error}", path.display()))).ok()?;
+            Some(Sections::parse(&text))
         };
         let credentials = sections("AWS_SHARED_CREDENTIALS_FILE", "credentials").unwrap_or_default();
         let config = sections("AWS_CONFIG_FILE", "config").unwrap_or_default();

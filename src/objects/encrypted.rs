@@ -22,6 +22,7 @@ use parking_lot::Mutex;
 use super::availability::read_keys;
 use super::rules::Rules;
 use super::{Bucket, Condition, Content, Error, Labels, Listing, ObjectInfo, Upload};
+use rqlite_base::encoding;
 use rqlite_base::world::{Disk, UnixTime};
 
 /// First bytes of an encrypted object.
@@ -115,8 +116,9 @@ impl Encrypted {
 impl Keys {
     /// Returns the secret keys. They are read each time, so a node needs them only when it reads something.
     fn identities(&self, disk: &dyn Disk) -> Result<Vec<Identity>, Error> {
-        let text = read_keys(disk, &self.decrypt_with).map_err(|error| self.failed(&error.to_string()))?;
-        let text = String::from_utf8(text.ok_or_else(|| self.failed("no such file"))?).unwrap_or_default();
+        let bytes = read_keys(disk, &self.decrypt_with).map_err(|error| self.failed(&error.to_string()))?;
+        let bytes = bytes.ok_or_else(|| self.failed("no such file"))?;
+        let text = encoding::decode(&bytes).map_err(|error| self.failed(&error.to_string()))?;
         let secret = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#'));
         let identities = secret.map(str::parse).collect::<Result<Vec<Identity>, _>>();
         identities.map_err(|_| self.failed("this is no secret key of age, as age-keygen makes it"))

@@ -114,9 +114,8 @@ pub(crate) fn read(world: &World, given: &str) -> Result<Settings, Error> {
     if given == "stdout" || given.contains("://") {
         return settings(File { endpoint: given.into(), ..File::default() });
     }
-    let text = reload::content(&*world.disk, Path::new(given))?;
-    from_json(&String::from_utf8_lossy(&text))
-        .map_err(|error| Error::In { file: given.into(), source: Box::new(error) })
+    let text = reload::text(&*world.disk, Path::new(given))?;
+    from_json(&text).map_err(|error| Error::In { file: given.into(), source: Box::new(error) })
 }
 
 fn from_json(text: &str) -> Result<Settings, Error> {

@@ -152,7 +152,7 @@ fn token(world: &World, file: Option<PathBuf>, text: Secret, env: Env<'_>) -> Re
             None => return Ok(from_env()),
         },
     };
-    let found = Secret::from(String::from_utf8_lossy(&reload::content(&*world.disk, &file)?).trim());
+    let found = Secret::from(reload::text(&*world.disk, &file)?.trim());
     Ok(if found.is_empty() { otherwise } else { found })
 }
 

@@ -7,6 +7,7 @@ use object_store::gcp::{GcpCredentialProvider, GoogleCloudStorageBuilder};
 use crate::availability::read_keys;
 use crate::http::describe;
 use crate::{Error, Http};
+use rqlite_base::encoding;
 
 /// A longer value isn't shown as a path. A key file has more than 2,000 bytes.
 const PATH_BYTES_MAX: usize = 1024;
@@ -55,7 +56,7 @@ fn read_key(http: &Http, path: &Path) -> Result<String, Error> {
 
 /// Returns the content of a file with credentials, if it is the key of a service account.
 fn service_account(path: &Path, content: &[u8]) -> Result<String, Error> {
-    let text = String::from_utf8_lossy(content).into_owned();
+    let text = encoding::decode(content).map_err(|error| Error::Failed(format!("{}: {error}", path.display())))?;
     let json: serde_json::Value = serde_json::from_str(&text).unwrap_or_default();
     match json["type"].as_str() {
         // The library's error would quote a string, which is the whole key if the file was encoded twice.

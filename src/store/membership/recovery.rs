@@ -30,6 +30,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep};
 
+use rqlite_base::encoding;
 use rqlite_base::go::json::decode;
 use rqlite_base::go::split_host_port;
 use rqlite_base::world::Disk;
@@ -298,7 +299,8 @@ fn digest(parent: &str, peers: &[Peer]) -> String {
 
 /// Parses the members in a `peers.json`.
 pub fn parse(bytes: &[u8]) -> Result<Vec<Peer>, InvalidFile> {
-    let value = serde_json::from_slice(bytes).map_err(|error| InvalidFile::Json(error.into()))?;
+    let text = encoding::decode(bytes).map_err(|error| InvalidFile::Json(error.into()))?;
+    let value = serde_json::from_str(&text).map_err(|error| InvalidFile::Json(error.into()))?;
     let peers: Vec<Peer> = decode(value).map_err(|error| InvalidFile::Json(error.into()))?;
     let invalid = |why| Err(InvalidFile::Members(why));
     let mut ids = BTreeSet::new();
