@@ -71,9 +71,8 @@ fn a_refused_request_changes_nothing_and_names_the_nearest_parameter() {
     assert_eq!(node.query("SELECT name FROM sqlite_master"), [] as [Value; 0]);
     assert!(ask(&node, "GET", "/db/backup?fmt=sql&table=t", "").1.contains("did you mean tables?"));
     assert!(ask(&node, "GET", "/db/query?node=1", "").1.ends_with(", at"));
-    for path in ["/db/log?table=", "/db/log?table=a&table=b"] {
-        assert_eq!(ask(&node, "GET", path, ""), (400, "table must name one table".into()));
-    }
+    assert_eq!(ask(&node, "GET", "/db/log?table=", ""), (400, "table must name one table".into()));
+    assert!(ask(&node, "GET", "/db/log?table=a&table=b", "").1.starts_with("table is given twice"));
 }
 
 #[test]

@@ -43,6 +43,7 @@ fn a_mistyped_parameter_or_value_is_refused() {
         ("/db/execute?pretty?transaction", "the query string has a second ?"),
         ("/db/execute?queue=false", "queue takes no value"),
         ("/db/request?level=stong", "level must be one of"),
+        ("/db/execute?db_timeout=1h&db_timeout=1s", "db_timeout is given twice"),
         ("/db/restore?write=1&partial=false", "partial takes no value"),
     ] {
         let answer = node.post(path, r#"["INSERT INTO t VALUES(1)"]"#);
@@ -52,13 +53,20 @@ fn a_mistyped_parameter_or_value_is_refused() {
     for (query, want) in [
         ("fmt=sq", "fmt must be one of"),
         ("fmt=sql&tables=t,u", "no such table: u"),
+        ("fmt=sql&tables=t&tables=u", "no such table: u"),
+        ("fmt=sql&tables=", "tables is empty"),
+        ("fmt=sql&tables=t&tables=,", "tables is empty"),
+        ("fmt=binary&fmt=sql", "fmt is given twice"),
         ("tables=t", "tables needs fmt=sql"),
     ] {
         let answer = get(&node, &format!("/db/backup?{query}"));
         assert!(answer.status == 400 && answer.text().starts_with(want), "{query}: {}", answer.text());
     }
     // Clients label their requests, and send rqlite's parameters everywhere.
-    assert!(node.post("/db/execute?trace_id=7&level=weak&timings=false", r#"["SELECT 1"]"#).is_success());
+    assert!(
+        node.post("/db/execute?trace_id=7&level=weak&timings=false&timeout=9s&timeout=9s", r#"["SELECT 1"]"#)
+            .is_success()
+    );
 }
 
 #[test]

@@ -2,8 +2,8 @@
 //! provides the code that parses the parameters, their description in `/openapi.json` and in the reference manual, and
 //! the list by which the endpoint refuses other parameters.
 //!
-//! axum's `Query` doesn't fit: rqlite's flags have no value, the first value of a repeated parameter wins, and errors
-//! have Go's messages.
+//! axum's `Query` doesn't fit: rqlite's flags have no value, a parameter may be repeated, and errors have Go's
+//! messages.
 
 mod query_string;
 mod refusals;
@@ -68,7 +68,7 @@ pub(crate) enum Kind {
     OneOf(&'static [&'static str]),
 }
 
-/// The type of a single-valued parameter. If the parameter is repeated, only the first value is used.
+/// The type of a single-valued parameter. A request that gives it different values is refused.
 pub(crate) trait Value {
     const KIND: Kind;
 
@@ -229,8 +229,8 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_on_by_presence_and_the_first_value_wins() {
-        let query = "pretty=false&Timings&level=STRONG&level=none&node=a+b%20c%2B";
+    fn flags_are_on_by_presence() {
+        let query = "pretty=false&Timings&level=STRONG&node=a+b%20c%2B";
         assert_eq!(read::<Options>(query), Options { pretty: true, ..Options::default() }, "names are case-sensitive");
         assert_eq!(read::<Consistency>(query).level, ConsistencyLevel::Strong);
         assert_eq!(read::<AnyNode>(query).node.as_deref(), Some("a b c+"));

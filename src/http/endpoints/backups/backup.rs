@@ -37,8 +37,8 @@ parameters! {
     pub(crate) struct Wanted {
         /// The format of the backup. By default it is an SQLite file in WAL mode.
         fmt: Fmt,
-        /// The tables in an SQL backup, with commas between them. By default it has all.
-        tables: Option<String>,
+        /// The tables in an SQL backup, with commas between them. May be repeated. By default it has all.
+        tables: Vec<String>,
         /// Vacuums the backup.
         vacuum: bool,
         /// Compresses the backup with gzip.
@@ -129,17 +129,25 @@ async fn send(call: &Call, fmt: Fmt, mut backup: Backup, transfer: OwnedSemaphor
 ///
 /// Source: `docs/reference/backup-and-restore.md`.
 fn format(wanted: &Wanted) -> Result<Format, Failure> {
-    let tables = wanted.tables.iter().flat_map(|tables| tables.split(',')).map(str::trim);
+    if wanted.tables.iter().any(|list| names(list).next().is_none()) {
+        return Err(Failure::invalid("tables is empty; name a table, or leave it out to get all"));
+    }
+    let tables: Vec<String> = wanted.tables.iter().flat_map(|list| names(list)).map(String::from).collect();
     match wanted.fmt {
-        Fmt::Binary | Fmt::Delete if tables.clone().any(|table| !table.is_empty()) => {
+        Fmt::Binary | Fmt::Delete if !tables.is_empty() => {
             Err(Failure::invalid("tables needs fmt=sql, because a database file always has all tables"))
         }
         Fmt::Binary if wanted.vacuum => Ok(Format::Vacuumed),
         _ if wanted.vacuum => Err(Failure::InvalidBackupFormat),
         Fmt::Binary => Ok(Format::Binary),
         Fmt::Delete => Ok(Format::Delete),
-        Fmt::Sql => Ok(Format::Sql { tables: tables.filter(|table| !table.is_empty()).map(String::from).collect() }),
+        Fmt::Sql => Ok(Format::Sql { tables }),
     }
+}
+
+/// Returns the names in a list with commas.
+fn names(list: &str) -> impl Iterator<Item = &str> {
+    list.split(',').map(str::trim).filter(|name| !name.is_empty())
 }
 
 /// Relays the leader's response. The leader knows the client's HTTP version, and sends a length where one is needed.

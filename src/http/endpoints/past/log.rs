@@ -21,7 +21,7 @@ use tokio::time::Instant;
 
 use crate::api::{Call, Failure, Params, Permission, Response};
 use crate::endpoints::catch_up::catch_up;
-use crate::requests::params::{AnyNode, Layout, Parameters, parameters};
+use crate::requests::params::{AnyNode, Layout, parameters};
 use crate::responses::error::cause;
 use crate::responses::response;
 use page::{Filter, Page};
@@ -54,7 +54,7 @@ parameters! {
 
 pub(crate) async fn handle(call: Call, Params(params): Params<Log>) -> Result<Response, Failure> {
     call.refuse_on_standby()?;
-    if !matches!(&Vec::<String>::read("table", &call.query)[..], [] | [_]) || call.query.get("table") == Some("") {
+    if call.query.get("table") == Some("") {
         return Err(Failure::invalid("table must name one table"));
     }
     if params.sync && !catch_up(&call, params.node.timeout.or_default()).await? {

@@ -28,7 +28,7 @@ const OBEYS_NEGATION: &str = "force";
 const SIMILARITY_MIN: f64 = 0.5;
 
 /// Refuses what a client has evidently meant differently:
-/// - a value that a `known` parameter doesn't have;
+/// - a value that a `known` parameter doesn't have, or two different values where it takes one;
 /// - a name that is one slip away from one that this endpoint has `offered`;
 /// - a parameter that another endpoint takes (`is_taken`) and rqlite doesn't have.
 ///
@@ -47,6 +47,9 @@ pub(crate) fn check_honoured(
         if let Some(kind) = kind {
             if !value.is_empty() && (*kind != Kind::Flag || WEAKENING.contains(&name)) {
                 check_value(name, *kind, value)?;
+            }
+            if !matches!(kind, Kind::Flag | Kind::Texts) && query.get(name) != Some(value) {
+                return Err(format!("{name} is given twice, with different values"));
             }
             continue;
         }
