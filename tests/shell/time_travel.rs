@@ -162,3 +162,15 @@ fn without_a_prompt_undo_takes_only_a_write_that_is_named() {
     assert!(shell(&format!(".undo --partial {write}\n.mode list\nSELECT count(*) FROM t")).ends_with("\n0\n"));
     assert!(shell(".help undo").starts_with(".undo [INDEX|--text TEXT]\n"));
 }
+
+#[test]
+fn without_a_prompt_undo_takes_no_match_of_half_a_search() {
+    let write = json!({"index": 7, "kind": "execute", "statements": [{"sql": "DELETE FROM t"}]});
+    let page = json!({"writes": [write], "warning": "the store is away", "next": "x/7"}).to_string();
+    let stub = Stub::start(move |_| Reply::ok(page.clone()));
+    let printed = run(tempfile::tempdir().unwrap().path(), stub.address, &[], ".undo --text DELETE").stdout;
+    for part in ["write 7", "ERR! line 1: nothing was changed", "the store is away", "--from"] {
+        assert!(printed.contains(part), "{printed}");
+    }
+    assert!(!stub.requests().contains("write=7"));
+}

@@ -18,15 +18,33 @@ pub(super) const WRITES: usize = 20;
 /// Options that filter writes. The node has parameters with the same names.
 pub(super) const OPTIONS: [&str; 8] = ["text", "from", "until", "table", "changed", "deleted", "user", "address"];
 
+/// The result of a search.
+pub(super) struct Found {
+    /// The newest write comes first.
+    pub writes: Vec<Value>,
+    /// Why the older writes can't be searched, if they can't.
+    pub warning: Option<String>,
+}
+
+impl Found {
+    /// Returns the writes, and tells the user if older ones are left out.
+    pub(super) fn with_notice(self) -> Vec<Value> {
+        if let Some(why) = self.warning {
+            notice!("Older writes are left out: {why}");
+        }
+        self.writes
+    }
+}
+
 /// Shows the latest writes that match the options and the text. The newest one comes last, right above the prompt.
 pub(crate) async fn log(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
-    let writes = latest(session, &parameters(argument.unwrap_or_default())?).await?;
+    let writes = latest(session, &parameters(argument.unwrap_or_default())?).await?.with_notice();
     let shown = writes.iter().rev().map(describe).collect::<String>();
     session.print(if shown.is_empty() { "nothing found\n" } else { &shown })
 }
 
-/// Returns the latest writes, the newest first. `filters` is a part of the query string.
-pub(super) async fn latest(session: &mut Session, filters: &str) -> Result<Vec<Value>, Error> {
+/// Returns the latest writes. `filters` is a part of the query string.
+pub(super) async fn latest(session: &mut Session, filters: &str) -> Result<Found, Error> {
     let mut writes = Vec::new();
     let mut next = Some(String::new());
     // The node searches for a few seconds per request, and then returns a cursor.
@@ -42,12 +60,11 @@ pub(super) async fn latest(session: &mut Session, filters: &str) -> Result<Vec<V
                     "no recent write matches, and the older ones can't be searched: {why}"
                 )));
             }
-            notice!("Older writes are left out: {why}");
-            break;
+            return Ok(Found { writes, warning: Some(why.into()) });
         }
         next = response["next"].as_str().map(|next| format!("&next={}", query_string::escape(next)));
     }
-    Ok(writes)
+    Ok(Found { writes, warning: None })
 }
 
 /// Returns what an argument adds to the query string. Options may stand before the text and after it.

@@ -93,7 +93,18 @@ pub(crate) async fn undo(session: &mut Session, argument: Option<&str>) -> Resul
 async fn only_match(session: &mut Session, filters: Vec<(&str, String)>) -> Result<String, Error> {
     let has_text = filters.iter().any(|(name, _)| *name == "text");
     let query = filters.into_iter().map(|(name, value)| log::filter(name, value)).collect::<Result<String, _>>()?;
-    let mut writes = latest(session, &query).await?;
+    let found = latest(session, &query).await?;
+    // At the prompt, the user sees the write before it is undone. Without one, it has to be known to be the only match.
+    if !session.behaviour.confirms
+        && let Some(why) = &found.warning
+    {
+        session.print(&found.writes.iter().rev().map(log::describe).collect::<String>())?;
+        return Err(Error::Usage(format!(
+            "nothing was changed: older writes may match too, and they can't be searched: {why}. Give .undo the number of a \
+             write, or search only recent ones, as with --from 10m"
+        )));
+    }
+    let mut writes = found.with_notice();
     let is_whole = writes.len() < log::WRITES;
     // `.log` lists a load under any text, because it may have changed anything.
     writes.retain(|write| may_have_changed_data(write) && !(has_text && write["statements"].is_null()));
@@ -109,7 +120,8 @@ async fn only_match(session: &mut Session, filters: Vec<(&str, String)>) -> Resu
 async fn offer(session: &mut Session) -> Result<String, Error> {
     let own = format!("&own&from={}s", session.client.began.elapsed().as_secs() + CLOCK_SKEW);
     for filters in [&own, ""] {
-        if let Some(write) = latest(session, filters).await?.iter().find(|write| may_have_changed_data(write)) {
+        let writes = latest(session, filters).await?.with_notice();
+        if let Some(write) = writes.iter().find(|write| may_have_changed_data(write)) {
             let whose = match write["own"] == true {
                 true => "The last write of this shell:",
                 false => "No write of this shell was found. This is somebody else's write:",
@@ -121,7 +133,7 @@ async fn offer(session: &mut Session) -> Result<String, Error> {
     Err(Error::Usage("there is no recent write to undo; .log searches for one".into()))
 }
 
-async fn latest(session: &mut Session, filters: &str) -> Result<Vec<Value>, Error> {
+async fn latest(session: &mut Session, filters: &str) -> Result<log::Found, Error> {
     // A follower that lags would miss the newest writes.
     log::latest(session, &format!("&sync{filters}")).await
 }
