@@ -75,8 +75,7 @@ async fn push(call: &Call, params: &Queued, body: Body) -> Result<(i64, Option<S
     counters.queued_executions_num_stmts_rx.add(statements.len());
     let limit = params.timeout.or_default();
     let queue = &call.open()?.queue;
-    // Some clients ask for a transaction in every request. For a single statement that shouldn't prevent batching.
-    let is_transaction = params.transaction && statements.texts().flat_map(sql::statements).nth(1).is_some();
+    let is_transaction = params.transaction && can_fail_halfway(&statements);
     let enclosure = match (is_transaction, queue.options.transaction) {
         (true, _) => Enclosure::Own,
         (false, true) => Enclosure::Shared,
@@ -109,4 +108,14 @@ async fn push(call: &Call, params: &Queued, body: Body) -> Result<(i64, Option<S
         }
     }
     Ok((sequence_number, None))
+}
+
+/// Whether the SQL shows that a failure could leave a part of its changes behind. Only then does a request get a
+/// transaction, and so a batch, of its own: gorqlite and pyrqlite ask for a transaction in every request, and would lose
+/// the batching that the queue is for.
+fn can_fail_halfway(request: &Statements) -> bool {
+    let mut statements = request.texts().flat_map(sql::statements);
+    // SQLite rolls back a single statement that fails, unless it has `OR FAIL`.
+    let has_or_fail = statements.next().is_some_and(|first| sql::words(first).any(|word| word.is("FAIL")));
+    has_or_fail || statements.next().is_some()
 }
