@@ -100,13 +100,26 @@ pub fn command_line(arguments: &[String]) -> Vec<String> {
         let value = match value.trim_start().starts_with('{') {
             // JSON that can't be parsed is hidden entirely, because any part of it could be a secret.
             true => serde_json::from_str(value).map_or_else(|_| HIDDEN.into(), |json| hide_fields(json).to_string()),
-            false if value.contains("://") && is_webhook => origin(value),
+            false if is_webhook => webhook(value),
             false if value.contains("://") => shown(value),
             false => value.into(),
         };
         format!("{flag}{value}")
     };
     arguments.iter().enumerate().map(argument).collect()
+}
+
+/// Returns the value of `-cdc-config` as it may be shown. A relative path is treated as a URL, because it can't be told
+/// from one that lacks its scheme.
+pub fn webhook(value: &str) -> String {
+    if value.starts_with(['/', '.']) {
+        return value.into();
+    }
+    // If the scheme is missing, `://` may come later, after a secret.
+    if value.split_once("://").is_some_and(|(scheme, _)| !scheme.contains(['/', '?', '@'])) {
+        return origin(value);
+    }
+    origin(&format!("://{value}")).trim_start_matches("://").into()
 }
 
 /// Returns a URL without its user, password, path and query. Many services give a webhook its secret in the path.
@@ -179,6 +192,8 @@ mod tests {
             "-cdc-config=https://geheim@host",
             "--cdc-config=https://host/hooks/geheim",
             "-cdc-config=https://host/a@b/geheim",
+            "-cdc-config=u:geheim@host/geheim?next=http://other",
+            "-cdc-config=/etc/cdc.json",
             "-backup=s3://bucket/shop?secret=geheim",
             "-disco-config",
             r#"{"Token":"geheim","basic_auth":{"username":"u","password":"ge\"heim"},"address":"http://u:geheim@c:1"}"#,
@@ -192,6 +207,8 @@ mod tests {
             "-cdc-config=https://***@host",
             "--cdc-config=https://host/***",
             "-cdc-config=https://***",
+            "-cdc-config=***@host/***",
+            "-cdc-config=/etc/cdc.json",
             "-backup=s3://bucket/shop?***",
             "-disco-config",
             r#"{"Token":"***","basic_auth":{"username":"u","password":"***"},"address":"http://***@c:1"}"#,

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use rqlite_base::go::json::{ConfigError, duration, filled, parse};
 use rqlite_base::reload::{self, ReadError};
-use rqlite_base::secret::Secret;
+use rqlite_base::secret::{self, Secret};
 use rqlite_base::world::World;
 use rqlite_net::tls;
 use rqlite_net::web::address::{self, Address};
@@ -90,6 +90,8 @@ struct File {
 pub enum Error {
     #[error("failed to create CDC config: {0}")]
     Read(#[from] ReadError),
+    #[error("failed to create CDC config: open {0}: no such file or directory; a URL begins with http:// or https://")]
+    NeitherFileNorUrl(String),
     #[error("failed to create CDC config: {0}")]
     Json(#[from] ConfigError),
     #[error("failed to create CDC config: {0}")]
@@ -114,8 +116,18 @@ pub(crate) fn read(world: &World, given: &str) -> Result<Settings, Error> {
     if given == "stdout" || given.contains("://") {
         return settings(File { endpoint: given.into(), ..File::default() });
     }
-    let text = reload::text(&*world.disk, Path::new(given))?;
+    let text = reload::text(&*world.disk, Path::new(given)).map_err(|error| unreadable(given, error))?;
     from_json(&text).map_err(|error| Error::In { file: given.into(), source: Box::new(error) })
+}
+
+/// Returns the error for a file that can't be read. Its name may be a URL without a scheme, with a secret in it.
+fn unreadable(given: &str, error: ReadError) -> Error {
+    let shown = secret::webhook(given);
+    match error {
+        ReadError::Missing(_) if shown != given => Error::NeitherFileNorUrl(shown),
+        ReadError::Io { source, .. } => ReadError::Io { file: shown.into(), source }.into(),
+        other => other.into(),
+    }
 }
 
 fn from_json(text: &str) -> Result<Settings, Error> {
@@ -253,6 +265,10 @@ mod tests {
         ] {
             let error = read(&os::world(), given).unwrap_err();
             assert_eq!(error.to_string(), format!("failed to create sink: cdc: {want}"));
+        }
+        for given in ["host/secret", "host:80?key=secret", "user:secret@host"] {
+            let error = read(&os::world(), given).unwrap_err().to_string();
+            assert!(error.ends_with("begins with http:// or https://") && !error.contains("secret"), "{error}");
         }
     }
 }
