@@ -77,7 +77,6 @@ pub(crate) const TUNING_PRAGMAS: &[&str] = &[
     "busy_timeout",
     "cache_size",
     "cache_spill",
-    "cell_size_check",
     "checkpoint_fullfsync",
     "default_cache_size",
     "fullfsync",
@@ -96,7 +95,7 @@ pub(crate) const LATER_TUNING_PRAGMAS: &[&str] = &["secure_delete", "synchronous
 
 /// Pragmas that promise something which no node does. They are ignored only in a load, and before
 /// [`Rules::keeps_promises_of_pragmas`](super::rules::Rules).
-pub(crate) const UNKEPT_PRAGMAS: &[&str] = &["hard_heap_limit", "trusted_schema"];
+pub(crate) const UNKEPT_PRAGMAS: &[&str] = &["cell_size_check", "hard_heap_limit", "trusted_schema"];
 
 /// Pragmas that a writer runs, but only as statements and not as table-valued functions. They change the file in the
 /// same way on each node.
@@ -180,6 +179,7 @@ pub fn sets_what_always_holds(name: &str, value: &str) -> bool {
         "locking_mode" => value.eq_ignore_ascii_case("normal"),
         "max_page_count" => value.parse() == Ok(PAGES_MAX),
         "hard_heap_limit" => value == "0",
+        "cell_size_check" => !is_on(value),
         "short_column_names" | "trusted_schema" => is_on(value),
         "case_sensitive_like" | "count_changes" | "empty_result_callbacks" | "full_column_names" => !is_on(value),
         "ignore_check_constraints" | "query_only" | "reverse_unordered_selects" | "writable_schema" => !is_on(value),

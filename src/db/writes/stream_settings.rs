@@ -18,11 +18,10 @@ pub const LOGGED: [&str; 5] =
 const OBEYED: [&str; 2] = ["busy_timeout", "query_only"];
 
 /// Pragmas that tune a connection. A stream remembers their values and returns them, but they have no effect.
-const TUNING: [&str; 11] = [
+const TUNING: [&str; 10] = [
     "analysis_limit",
     "automatic_index",
     "cache_size",
-    "cell_size_check",
     "checkpoint_fullfsync",
     "fullfsync",
     "journal_size_limit",

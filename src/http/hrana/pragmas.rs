@@ -10,7 +10,8 @@ use rqlite_db::stream_settings::{LOGGED, StreamSettings};
 use rqlite_import::foreign_keys::is_on;
 
 /// Pragmas that describe the file or the program. A transaction doesn't change them, so a reader answers them.
-const CONSTANT: [&str; 10] = [
+const CONSTANT: [&str; 11] = [
+    "cell_size_check",
     "collation_list",
     "compile_options",
     "database_list",
@@ -29,8 +30,9 @@ const LIMITS: [&str; 4] = ["hard_heap_limit", "mmap_size", "soft_heap_limit", "t
 
 /// Pragmas that would change the results of later statements, and that a stream can't change. Many applications set
 /// them to SQLite's default when they connect.
-const FIXED: [&str; 9] = [
+const FIXED: [&str; 10] = [
     "case_sensitive_like",
+    "cell_size_check",
     "count_changes",
     "empty_result_callbacks",
     "full_column_names",

@@ -35,13 +35,14 @@ fn a_pragma_has_its_effect_or_is_refused() {
     for begin in ["SELECT 1", "BEGIN"] {
         stream.script(begin);
         stream.script(
-            "PRAGMA page_size=4096; PRAGMA encoding='utf8'; PRAGMA auto_vacuum=NONE; PRAGMA case_sensitive_like=false; \
+            "PRAGMA page_size=4096; PRAGMA encoding='utf8'; PRAGMA auto_vacuum=NONE; PRAGMA case_sensitive_like=false; PRAGMA cell_size_check=OFF; \
              PRAGMA ignore_check_constraints=0; PRAGMA writable_schema=OFF; PRAGMA trusted_schema=ON; SELECT 'pragma_query_only'",
         );
         assert_eq!(stream.run("PRAGMA locking_mode=NORMAL").unwrap(), [["normal"]]);
         assert_eq!(stream.number("PRAGMA mmap_size=1000000"), Ok(0));
         for (sql, why) in [
             ("PRAGMA trusted_schema=OFF", "can't be changed"),
+            ("PRAGMA cell_size_check=ON", "can't be changed"),
             ("PRAGMA case_sensitive_like=1", "can't be changed"),
             ("PRAGMA page_size=8192", "is refused"),
             ("PRAGMA \"Temp\".user_version=3", "no temporary database"),
