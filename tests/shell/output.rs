@@ -112,6 +112,9 @@ fn only_files_get_escaped_formulas() {
 
     assert_eq!(run(&[".once --rwa a.csv"]).stderr, "ERR! unknown option --rwa; there is only --raw\n");
     assert_eq!(run(&[".output --raw"]).stderr, "ERR! please specify an output file after --raw\n");
+    for late in [".once a.csv --raw", ".output a.csv --raw", ".export a.csv SELECT 1 --raw"] {
+        assert_eq!(run(&[late]).stderr, "ERR! --raw goes before the name of the file\n", "{late}");
+    }
 }
 
 #[test]
