@@ -15,6 +15,7 @@ use crate::cluster::cdc::Cdc;
 use crate::cluster::discovery::Discovery;
 use crate::config::Config;
 use crate::data_dir::DataDir;
+use crate::http::health::memory::Health;
 use crate::metrics::Metrics;
 use crate::net::tls;
 use crate::otlp::Reporter;
@@ -80,6 +81,17 @@ impl Inputs {
             extensions,
             warnings,
         })
+    }
+
+    /// Returns the state of the health checks. They report when the new content of one of the files is rejected.
+    pub(super) fn health(&self) -> Health {
+        let rejections = [
+            self.auth.rejection(),
+            self.https.as_ref().map(Reloaded::rejection),
+            self.node_rejection.clone(),
+            self.backups.as_ref().map(Reloaded::rejection),
+        ];
+        Health::new(rejections.into_iter().flatten().collect())
     }
 }
 

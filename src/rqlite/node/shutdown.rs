@@ -2,18 +2,21 @@
 //!
 //! Source: `docs/reference/clusters.md#steps-of-a-shutdown`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::OptionFuture;
 use tokio::sync::{oneshot, watch};
+use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::{Error, backups, directory};
+use super::{Error, backups, directory, stop_requested};
 use crate::cluster;
 use crate::config::Config;
 use crate::http::state::{Api, Open};
 use crate::world::net::BoxFuture;
+use crate::world::spawn;
 
 /// How long a graceful shutdown may take. Only the log archive, the last checkpoint and a removal from the cluster get
 /// more time.
@@ -21,7 +24,7 @@ pub const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(9);
 
 /// How long after the signal a node gives up on the last upload to the log archive. The program ends by force after 50
 /// seconds, and the files in `packaging` allow a minute.
-pub const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(45);
+const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// How long a shutdown waits for requests that other nodes have forwarded, such as a backup that is being sent.
 const FORWARDED_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,20 +38,89 @@ pub struct HttpPort {
 
 impl HttpPort {
     /// Closes the port at once. The future ends with the last request.
-    pub fn close(self) -> BoxFuture<'static, ()> {
+    fn close(self) -> BoxFuture<'static, ()> {
         drop(self.open);
         self.serving
     }
 }
 
-/// Stops a member of a cluster. `closing` ends the requests of other nodes, each of which holds a receiver.
-pub async fn as_member(
+/// Why a node with an open store ends, other than as a member that is asked to stop.
+pub enum Ending {
+    /// The store can't go on.
+    Failed(String),
+    StoppedWhileOpening,
+    StoppedAsStandby,
+    StoppedBeforeJoining,
+    /// The node could neither form nor join a cluster.
+    NoCluster(String),
+    /// The backup with which the cluster was to begin could not be restored.
+    NoBackup(String),
+}
+
+/// Ends a node whose store is open.
+pub struct Shutdown {
+    api: Arc<Api>,
+    port: HttpPort,
+    stop: watch::Receiver<bool>,
+    /// Returns the time at which the node was asked to stop.
+    signalled: JoinHandle<Instant>,
+}
+
+impl Shutdown {
+    pub fn prepare(api: &Arc<Api>, port: HttpPort, stop: &watch::Receiver<bool>) -> Self {
+        let signalled = spawn(stop_requested(stop.clone()).map(|()| Instant::now()));
+        Self { api: api.clone(), port, stop: stop.clone(), signalled }
+    }
+
+    /// Stops a member of a cluster. `closing` ends the requests of other nodes, each of which holds a receiver.
+    pub async fn in_order(self, closing: watch::Sender<bool>) -> Result<(), Error> {
+        let Self { api, port, signalled, .. } = self;
+        stop_member(&api, port, closing, archive_deadline(signalled).await).await
+    }
+
+    /// Ends the node in any other case.
+    pub async fn early(self, ending: Ending) -> Result<(), Error> {
+        let Self { api, port, stop, signalled } = self;
+        let config = &api.config;
+        let Open { store, .. } = api.open.get().expect("the store is open");
+        match ending {
+            Ending::Failed(why) => only_read(&api, stop, why).await,
+            Ending::StoppedWhileOpening => {
+                let archived = stop_without_cluster(&api, port, archive_deadline(signalled).await).await;
+                archived.and(cluster::leave::without_store(&config.node_id, config.leave).map_err(Error::from))
+            }
+            Ending::StoppedAsStandby => {
+                port.close().await;
+                store.close().await;
+                Ok(())
+            }
+            Ending::StoppedBeforeJoining => {
+                let archived = stop_without_cluster(&api, port, archive_deadline(signalled).await).await;
+                archived.and(Err(canceled(config)))
+            }
+            Ending::NoCluster(why) => {
+                store.close().await;
+                Err(Error::Clustering(why))
+            }
+            Ending::NoBackup(why) => {
+                store.close().await;
+                Err(Error::Restore(why))
+            }
+        }
+    }
+}
+
+async fn archive_deadline(signalled: JoinHandle<Instant>) -> Instant {
+    signalled.await.unwrap_or_else(|_| Instant::now()) + ARCHIVE_TIMEOUT
+}
+
+async fn stop_member(
     api: &Api,
-    config: &Config,
     port: HttpPort,
     closing: watch::Sender<bool>,
     archive_deadline: Instant,
 ) -> Result<(), Error> {
+    let config = &api.config;
     let Open { store, queue, cluster: client, .. } = api.open.get().expect("the store is open");
     let deadline = Instant::now() + SHUTDOWN_TIMEOUT;
     store.archive().begin_stop();
@@ -85,7 +157,7 @@ pub async fn as_member(
 }
 
 /// Stops a node that hasn't found its cluster yet.
-pub async fn early(api: &Api, port: HttpPort, archive_deadline: Instant) -> Result<(), Error> {
+async fn stop_without_cluster(api: &Api, port: HttpPort, archive_deadline: Instant) -> Result<(), Error> {
     let Open { store, queue, .. } = api.open.get().expect("the store is open");
     store.archive().begin_stop();
     // Even without a leader, the node may have accepted requests from clients. Let those finish.
@@ -107,12 +179,8 @@ pub fn canceled(config: &Config) -> Error {
 
 /// Ends a node that can't continue. If the disk is full, the node first serves reads until there is space again, or
 /// until it is asked to stop.
-pub async fn only_read(
-    api: &Api,
-    config: &Config,
-    stop_requested: impl Future<Output = ()>,
-    why: String,
-) -> Result<(), Error> {
+async fn only_read(api: &Api, stop: watch::Receiver<bool>, why: String) -> Result<(), Error> {
+    let config = &api.config;
     let Open { store, cluster: client, .. } = api.open.get().expect("the store is open");
     if store.damage().needs_restart() {
         return Err(Error::Restart(why));
@@ -130,7 +198,7 @@ pub async fn only_read(
     };
     tokio::select! {
         biased;
-        () = stop_requested => {}
+        () = stop_requested(stop) => {}
         () = freed => return Err(Error::DiskFull("the disk has space again".into())),
     }
     // This node's Raft has stopped, so there is no leadership to hand over. The other nodes can still remove it.
