@@ -24,7 +24,7 @@ mod inheritance;
 mod inventory;
 mod map;
 mod resume;
-mod root;
+pub(super) mod root;
 mod siblings;
 mod spill;
 mod tree;

@@ -24,7 +24,7 @@ use std::time::Duration;
 use futures::TryStreamExt;
 use futures::future::ready;
 
-use super::pages::{Object, ObjectId};
+use super::pages::root::{Object, ObjectId};
 use super::timelines::{self, Indexed, Timeline};
 use crate::access::unpack::Error;
 use rqlite_base::world::UnixTime;

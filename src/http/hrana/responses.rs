@@ -12,8 +12,8 @@ use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::watch;
 
-use crate::api::Body;
 use crate::responses::error::{Failure, cause};
+use rqlite_cluster::body::Body;
 
 /// Size of the cache. The oldest responses are evicted first.
 const BYTES_MAX: usize = 8 << 20;

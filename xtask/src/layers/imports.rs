@@ -39,13 +39,13 @@ impl Crate {
 
     /// Returns the imports that are part of a cycle.
     ///
-    /// A file imports another file if it contains a path that leads there, in a `use` or in the code, directly or
-    /// through re-exports. Comments, tests and `mod` declarations don't count. Nor does a path to one of the file's
-    /// parent modules, so `src/raft/machine.rs` and `src/raft/machine/batch.rs` may use each other. Two files in
+    /// A file imports another file if it contains a path, in a `use` or in the code, that leads there or through one of
+    /// its re-exports. Comments, tests and `mod` declarations don't count. Nor does a path to one of the file's parent
+    /// modules, so `src/raft/machine.rs` and `src/raft/machine/batch.rs` may use each other. Two files in
     /// `src/raft/machine` may not.
     pub fn cycles(&self) -> Vec<String> {
         let imports_of = |module: &Parts| -> BTreeSet<Parts> {
-            let found = self.0[module].paths.iter().filter_map(|path| self.resolve(module, path));
+            let found = self.0[module].paths.iter().flat_map(|path| self.resolve(module, path));
             found.filter(|other| !module.starts_with(other)).collect()
         };
         let imports: BTreeMap<_, _> = self.0.keys().map(|module| (module, imports_of(module))).collect();
@@ -68,19 +68,20 @@ impl Crate {
         let mut used = BTreeSet::new();
         for (module, file) in self.0.iter().filter(|(module, _)| module.first().is_some_and(|first| first == top)) {
             for path in &file.paths {
-                used.extend(match path[0].as_str() {
-                    "crate" => path.get(1).cloned(),
-                    first if first.starts_with("rqlite_") => Some(first["rqlite_".len()..].into()),
-                    _ => self.resolve(module, path).and_then(|other| other.first().cloned()),
-                });
+                match path[0].as_str() {
+                    "crate" => used.extend(path.get(1).cloned()),
+                    first if first.starts_with("rqlite_") => used.extend([first["rqlite_".len()..].to_string()]),
+                    _ => used.extend(self.resolve(module, path).iter().filter_map(|other| other.first().cloned())),
+                }
             }
         }
         used.remove(top);
         used
     }
 
-    /// Returns the module whose file defines what `path` means in `module`. `None`: it is in another crate.
-    fn resolve(&self, module: &Parts, path: &[String]) -> Option<Parts> {
+    /// Follows `path` from `module`. Returns each module that passes the name on with a `use`, and then the one whose
+    /// file defines it, unless that is in another crate.
+    fn resolve(&self, module: &Parts, path: &[String]) -> Vec<Parts> {
         let mut module = module.clone();
         for (at, part) in path.iter().enumerate() {
             let child = [&module[..], &path[at..=at]].concat();
@@ -92,12 +93,14 @@ impl Crate {
                 // The guard prevents an endless recursion if an item has the same name as its crate, as in `use
                 // clap::clap;`.
                 (_, Some(named)) if named[0] != *part => {
-                    return self.resolve(&module, &[named, &path[at + 1..]].concat());
+                    let further = self.resolve(&module, &[named, &path[at + 1..]].concat());
+                    return [vec![module], further].concat();
                 }
-                _ => return (at > 0).then_some(module),
+                _ if at == 0 => return Vec::new(),
+                _ => break,
             }
         }
-        Some(module)
+        vec![module]
     }
 }
 
@@ -175,6 +178,7 @@ fn a_cycle_is_found_however_it_is_written() {
     check("fn f() { super::a::run() }", true);
     check("use super::ReExported;", true);
     check("use crate::a::child::Child;", true);
+    check("use crate::a::OfAnotherCrate;", true);
     check("use crate::c::C;", false);
     check("use super::InTheRoot;", false);
     check("/// See [`crate::a::A`].", false);
@@ -186,7 +190,7 @@ fn a_cycle_is_found_however_it_is_written() {
         fs::create_dir(folder.path().join("a")).unwrap();
         let files = [
             ("lib.rs", "mod a;\npub mod b;\nmod c;\n#[cfg(test)]\nmod tests;\npub use a::ReExported;"),
-            ("a.rs", "pub(crate) mod child;\nuse child::Child;"),
+            ("a.rs", "pub(crate) mod child;\nuse child::Child;\npub use other::OfAnotherCrate;"),
             ("a/child.rs", "use super::A;\nuse crate::b::B;"),
             ("b.rs", b),
             ("c.rs", ""),
