@@ -24,8 +24,8 @@ impl Input {
         let (sender, lines) = mpsc::channel(1);
         std::thread::spawn(move || {
             let mut stdin = io::stdin().lock();
-            // PowerShell writes UTF-16, which its byte-order mark reveals. Code pages aren't detected, because that needs
-            // the whole input, and the program that writes to the pipe may wait for each result before it continues.
+            // PowerShell writes UTF-16, which its byte-order mark reveals. Code pages aren't detected, because that
+            // needs the whole input, and the program that writes to the pipe may wait for each result first.
             let found = encoding::from_start(stdin.fill_buf().unwrap_or_default());
             match found {
                 Ok(found) => pass_lines(&mut BufReader::new(Utf8::new(stdin, found)), &sender),

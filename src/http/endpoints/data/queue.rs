@@ -111,8 +111,8 @@ async fn push(call: &Call, params: &Queued, body: Body) -> Result<(i64, Option<S
 }
 
 /// Whether the SQL shows that a failure could leave a part of its changes behind. Only then does a request get a
-/// transaction, and so a batch, of its own: gorqlite and pyrqlite ask for a transaction in every request, and would lose
-/// the batching that the queue is for.
+/// transaction, and so a batch, of its own: gorqlite and pyrqlite ask for a transaction in every request, and would
+/// lose the batching that the queue is for.
 fn can_fail_halfway(request: &Statements) -> bool {
     let mut statements = request.texts().flat_map(sql::statements);
     // SQLite rolls back a single statement that fails, unless it has `OR FAIL`.
