@@ -24,7 +24,7 @@ mod wait;
 
 /// The generated protobuf messages.
 pub mod proto {
-    include!(concat!(env!("OUT_DIR"), "/rqlite.cluster.rs"));
+    include!("generated/rqlite.cluster.rs");
 }
 
 pub use bootstrap::WaitingNodes;

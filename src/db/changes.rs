@@ -27,5 +27,5 @@ pub use reader::{Position, Reader};
 
 #[allow(clippy::all, unreachable_pub, reason = "generated")]
 mod generated {
-    include!(concat!(env!("OUT_DIR"), "/rqlite.changes.rs"));
+    include!("generated/rqlite.changes.rs");
 }

@@ -9,7 +9,7 @@ mod statements;
 
 #[allow(unreachable_pub, reason = "generated")]
 mod generated {
-    include!(concat!(env!("OUT_DIR"), "/rqlite.command.rs"));
+    include!("generated/rqlite.command.rs");
 }
 
 use std::net::IpAddr;

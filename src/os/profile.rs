@@ -1,10 +1,12 @@
 //! Profiles of this process, in the format of `pprof`: compressed protobuf.
 
+mod cpu;
+
 use std::io::Write;
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
-use rpprof::protos::Message;
+use prost::Message;
 use rpprof::{ProfilerGuard, ProfilerGuardBuilder};
 use rustfs_mimalloc_profiling::{MimallocConfig, Profiler};
 
@@ -40,8 +42,8 @@ struct Cpu(ProfilerGuard<'static>);
 
 impl Recording for Cpu {
     fn finish(self: Box<Self>) -> Result<Vec<u8>, String> {
-        let profile = self.0.report().build().and_then(|report| report.pprof());
-        Ok(compress(&profile.map_err(|error| error.to_string())?.encode_to_vec()))
+        let report = self.0.report().build().map_err(|error| error.to_string())?;
+        Ok(compress(&cpu::to_pprof(&report).encode_to_vec()))
     }
 }
 

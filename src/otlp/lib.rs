@@ -42,7 +42,7 @@ use rqlite_net::{tls, web};
 /// The generated protobuf messages.
 #[allow(unreachable_pub, reason = "generated")]
 mod proto {
-    include!(concat!(env!("OUT_DIR"), "/rqlite.otlp.rs"));
+    include!("generated/rqlite.otlp.rs");
 }
 
 const EXPORT_PATH: &str = "/opentelemetry.proto.collector.metrics.v1.MetricsService/Export";

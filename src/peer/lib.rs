@@ -28,7 +28,7 @@ mod tests;
 
 /// The generated protobuf messages.
 pub mod proto {
-    include!(concat!(env!("OUT_DIR"), "/rqlite.peer.rs"));
+    include!("generated/rqlite.peer.rs");
 }
 
 pub use client::Client;

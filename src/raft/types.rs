@@ -12,7 +12,7 @@ use rqlite_db::command::Command as CommandMessage;
 
 /// Raft's protobuf messages.
 pub mod proto {
-    include!(concat!(env!("OUT_DIR"), "/rqlite.raft.rs"));
+    include!("generated/rqlite.raft.rs");
 }
 
 /// A node's permanent id: any string.

@@ -23,6 +23,7 @@ mod older;
 mod packages;
 #[cfg(test)]
 mod promises;
+mod protobuf;
 mod record;
 mod report;
 mod sbom;
@@ -65,6 +66,7 @@ const VERBS: &[Verb] = &[
     ),
     ("console", "[--check | --test [--pictures]]: builds the console, checks it, or tests it", console::run),
     ("licenses", "updates the list that /licenses shows; run it after a change of dependencies", licenses::run),
+    ("protobuf", "generates the code of the protobuf messages; run it after a change of a .proto file", protobuf::run),
     ("fix", "formats the code, and applies clippy's automatic fixes", fix::run),
     (
         "sim",

@@ -16,7 +16,7 @@ use rqlite_base::world::disk::{read_small, replace_small};
 
 /// The generated protobuf messages.
 pub mod proto {
-    include!(concat!(env!("OUT_DIR"), "/rqlite.db.rs"));
+    include!("../generated/rqlite.db.rs");
 }
 
 pub use proto::{Checkpointing, State as DbState};
