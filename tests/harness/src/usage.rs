@@ -1,6 +1,5 @@
 //! The memory and CPU time that a process uses, as Linux reports them in `/proc`: see proc(5).
 
-use std::collections::BTreeMap;
 use std::sync::mpsc;
 use std::time::Duration;
 use std::{fs, mem, thread};
@@ -32,16 +31,6 @@ impl Node {
     /// Returns the CPU time that the node has used since its last start.
     pub fn processor_time(&self) -> Duration {
         processor_time(self.process_id())
-    }
-
-    /// Returns the CPU time of the node's threads, summed by thread name.
-    pub fn thread_times(&self) -> BTreeMap<String, Duration> {
-        let mut threads = BTreeMap::new();
-        for stat in self.of_threads("stat") {
-            let (name, time) = name_and_time(&stat);
-            *threads.entry(name.to_owned()).or_default() += time;
-        }
-        threads
     }
 
     /// Returns the number of context switches of all the node's threads.
@@ -93,7 +82,8 @@ pub fn memory(process_id: u32, key: &str) -> Option<u64> {
 
 /// Does the same as [`Node::processor_time`] for any process.
 pub fn processor_time(process_id: u32) -> Duration {
-    name_and_time(&fs::read_to_string(format!("/proc/{process_id}/stat")).unwrap()).1
+    let stat = fs::read_to_string(format!("/proc/{process_id}/stat")).unwrap();
+    sum_of_times(fields_from(&stat, 14).take(2))
 }
 
 /// Returns the processor time of a process and of its children, whether these still run or have ended.
@@ -104,12 +94,6 @@ pub fn processor_time_with_children(process_id: u32) -> Duration {
     let id = process_id.to_string();
     let is_in_family = |stat: &String| stat.split(' ').next() == Some(&id) || fields_from(stat, 4).next() == Some(&id);
     stats.filter(is_in_family).map(|stat| sum_of_times(fields_from(&stat, 14).take(4))).sum()
-}
-
-/// Returns the name and the processor time of a process or thread: fields 2, 14 and 15.
-fn name_and_time(stat: &str) -> (&str, Duration) {
-    let name = stat.rsplit_once(')').unwrap().0.split_once('(').unwrap().1;
-    (name, sum_of_times(fields_from(stat, 14).take(2)))
 }
 
 /// Returns the fields of a `stat` file from number `first` on. `first` must be at least 3, the field after the name.

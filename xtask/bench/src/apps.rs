@@ -16,8 +16,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
 
-use crate::speed::scratch;
-use crate::speed::server::TIME;
+use crate::measure::ROUND_TIME;
 use crate::{Options, ROOT};
 use ours::Ours;
 pub use ours::Stream;
@@ -61,7 +60,6 @@ pub struct Measured {
 }
 
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let directory = scratch(&options.directory)?;
     println!(
         "Each database has three figures: transactions a second, p99 latency, and the server's CPU time for a transaction.\n"
     );
@@ -70,7 +68,7 @@ pub fn run(options: &Options) -> anyhow::Result<()> {
     println!("|---|---|---|---|---|---|---|---|{}", if against.is_empty() { "" } else { "---|" });
     let mut groups = Vec::new();
     for (nodes, other) in [(1, "PostgreSQL, one node"), (3, "PostgreSQL, three nodes 5 ms apart")] {
-        groups.push(Group { other, bars: compare(&directory.path().join(nodes.to_string()), nodes, options)? });
+        groups.push(Group { other, bars: compare(&options.directory.join(nodes.to_string()), nodes, options)? });
     }
     if options.only.is_empty() && options.against.is_none() {
         fs::write(Path::new(ROOT).join("docs/speed.svg"), plot::draw(&groups))?;
@@ -99,7 +97,7 @@ fn compare(directory: &Path, nodes: usize, options: &Options) -> anyhow::Result<
     let mut bars = Vec::new();
     let mut transfers = 0;
     for (Workload { name, work, form, is_drawn, .. }, clients) in chosen {
-        let round = |_| databases.map(|database| Some(measure(database?, work, form, clients, TIME)));
+        let round = |_| databases.map(|database| Some(measure(database?, work, form, clients, ROUND_TIME)));
         let mut rounds: Vec<[Option<Measured>; 4]> = (0..options.rounds).map(round).collect();
         if work == Work::Transfer {
             transfers += rounds.iter().filter_map(|round| round[0]).map(|ours| ours.committed).sum::<usize>();
@@ -173,8 +171,7 @@ pub fn measure(database: &dyn Database, work: Work, form: Form, clients: usize, 
 /// Runs each workload briefly, as training for profile-guided optimisation. The server is shut down cleanly, because
 /// only then does it write its profile.
 pub fn train(directory: &Path) -> anyhow::Result<()> {
-    let directory = scratch(directory)?;
-    let ours = Ours::start(&directory.path().join("apps"), 1, None)?;
+    let ours = Ours::start(directory, 1, None)?;
     for workload in workloads::ALL {
         for clients in workload.clients {
             measure(&ours, workload.work, workload.form, clients, TRAINING_TIME);

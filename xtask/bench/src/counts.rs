@@ -21,9 +21,9 @@ use harness::node::Node;
 
 use crate::apps::workloads::{Form, Statement};
 use crate::apps::{Client, Stream};
-use crate::speed::client::Connection;
-use crate::speed::{self, server};
-use crate::{Options, ROOT};
+use crate::client::Connection;
+use crate::measure::execute;
+use crate::{Options, ROOT, node, requests};
 
 /// The file with the recorded counts, relative to the root of the workspace.
 const RECORDED: &str = "xtask/bench/counts.txt";
@@ -65,8 +65,7 @@ struct Counted {
 }
 
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let directory = speed::scratch(&options.directory)?;
-    let counted = Counted::start(directory.path())?;
+    let counted = Counted::start(&options.directory)?;
     let record = Record { build: build_of(&counted.node.program)?, counts: count_all(&counted)? };
     println!("  the profiles of {REQUESTS} requests are in {PROFILES}, for callgrind_annotate");
 
@@ -94,13 +93,13 @@ fn build_of(program: &Path) -> anyhow::Result<String> {
 fn count_all(counted: &Counted) -> anyhow::Result<Vec<(String, f64)>> {
     let profiles = Path::new(ROOT).join(PROFILES);
     fs::create_dir_all(&profiles)?;
-    server::create(&counted.node);
+    counted.node.execute(requests::CREATE);
     counted.node.execute(JOINED_TABLES);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let mut connection = runtime.block_on(Connection::open(counted.node.http()));
     let mut stream = Stream::open(&counted.node);
-    let read = speed::read("weak");
-    let write = speed::write();
+    let read = requests::read("weak");
+    let write = requests::write();
     runtime.block_on(connection.send_checked(&write));
     counted.tell("instrumentation on")?;
 
@@ -140,7 +139,7 @@ impl Counted {
         let source = concat!(env!("CARGO_MANIFEST_DIR"), "/src/counts/slow_clock.c");
         execute(Command::new("cc").args(["-O2", "-shared", "-fPIC", "-o", &clock, source, "-ldl"]))?;
 
-        let mut node = server::prepare(directory, &[]);
+        let mut node = node::prepare(directory, &[]);
         node.set_env("LD_PRELOAD", &clock);
         // Above a size that depends on the processor, `memcpy` uses one `rep movsb`, which callgrind counts once for each
         // byte. A struct that crossed that size would seem to cost thousands of instructions more.
@@ -172,12 +171,4 @@ impl Counted {
 /// killed server doesn't remove them.
 fn vgdb_prefix(directory: &Path) -> String {
     format!("--vgdb-prefix={}/vgdb", directory.display())
-}
-
-/// Runs a command to its end, and returns what it has printed on standard error.
-fn execute(command: &mut Command) -> anyhow::Result<String> {
-    let output = command.output().with_context(|| format!("{command:?} didn't start"))?;
-    let messages = String::from_utf8_lossy(&output.stderr);
-    ensure!(output.status.success(), "{command:?}: {messages}");
-    Ok(messages.into_owned())
 }

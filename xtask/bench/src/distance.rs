@@ -1,4 +1,4 @@
-//! Measures failover and latency in a cluster whose nodes are far apart, for the table in `docs/guide/clusters.md`.
+//! Measures failover and latency in a cluster whose nodes are far apart, for the table in `docs/reference/clusters.md`.
 //!
 //! Three nodes run on this machine, with default flags and TLS between them. They reach each other through relays that
 //! delay each byte by half a round trip, and each new connection by a whole round trip. The result depends on these
@@ -16,7 +16,7 @@ use harness::node::{Node, free_address, get};
 use harness::wait::eventually;
 use tempfile::TempDir;
 
-use crate::table::{median, timed};
+use crate::measure::{median, timed};
 use crate::{Options, ROOT};
 
 const ROUND_TRIPS_MS: [u64; 4] = [1, 50, 150, 400];

@@ -1,11 +1,11 @@
 //! `cargo xtask bench [--size 256m] [--rounds 5] [NAME...]`: compares the speed of rqlited with what the machine can
 //! do.
 //!
-//! Each comparison has a baseline, such as `cp`. Each round measures rqlited and the baseline in turn, and divides our
-//! time by the baseline's. A line of the output shows the median of these ratios, the smallest, the largest, and the
-//! bound that the ratio should keep. Timings are noisy, so the bounds are printed but not enforced, and absolute times
-//! only show the order of magnitude. `apps` also draws `docs/speed.svg`. [`counts`] is different: it counts
-//! instructions and allocations instead of measuring time, and enforces its bounds.
+//! Most benchmarks measure rqlited and a baseline in turn, such as PostgreSQL or the `sqlite3` shell, and show the median
+//! of the ratios, the smallest, the largest, and the bound that the ratio should keep. Timings are noisy, so the bounds
+//! are printed but not enforced, and absolute times only show the order of magnitude. `apps` also draws
+//! `docs/speed.svg`. [`counts`] is different: it counts instructions and allocations instead of measuring time, and
+//! enforces its bounds.
 //!
 //! The variable `RQLITED` names the server to measure; the default is the one from the same build. `apps` and `speed`
 //! have two more options: `--only PART` runs the lines whose names contain `PART`, and can be repeated; `--against
@@ -14,19 +14,18 @@
 #![allow(clippy::disallowed_methods, clippy::disallowed_types)]
 
 mod apps;
-mod backup;
-mod bases;
+mod client;
 mod counts;
 mod distance;
-mod large;
+mod measure;
 mod node;
 mod postgres;
 mod recovery;
+mod requests;
 mod server;
 mod speed;
-mod table;
 mod tables;
-mod time_travel;
+mod training;
 
 use std::fs;
 use std::path::{self, Path, PathBuf};
@@ -46,17 +45,17 @@ type Bench = (&'static str, &'static str, fn(&Options) -> anyhow::Result<()>);
 
 const BENCHES: &[Bench] = &[
     ("apps", "transactions and joins, compared with PostgreSQL and stock SQLite", apps::run),
-    ("backup", "backups, loads and dumps compared with cp, sync and the sqlite3 shell; their memory", backup::run),
-    ("bases", "what base backups and queries of the past cost at two sizes, beside Litestream", bases::run),
     (COUNTS, "instructions and allocations of typical requests; only if it is named", counts::run),
     (
         "distance",
         "failover and latency of three nodes at several round trips, with default flags and TLS",
         distance::run,
     ),
-    (LARGE, "everything that happens to a large database, beside steady writes; only if it is named", large::run),
-    ("past", "time-travel queries and undo in a large database", time_travel::run),
-    (RECOVERY, "what the backup and the recovery of a large database cost; only if it is named", recovery::run),
+    (
+        RECOVERY,
+        "what the maintenance, backup and recovery of a large database cost; only if it is named",
+        recovery::run,
+    ),
     ("speed", "requests per second compared with a server that has the same libraries, but no Raft", speed::run),
     ("tables", "processor time of an import and an export of a million rows, compared with sqlite3", tables::run),
 ];
@@ -65,18 +64,16 @@ const BENCHES: &[Bench] = &[
 /// it is named.
 const COUNTS: &str = "counts";
 
-/// This benchmark takes half an hour and 40 GB, so it only runs if it is named.
-const LARGE: &str = "large";
-
 /// This benchmark takes minutes and several times the size of its database, so it only runs if it is named.
 const RECOVERY: &str = "recovery";
 
 /// Options of the command line.
 pub struct Options {
-    /// Size of the database in bytes.
+    /// Size of the database of `recovery`, in bytes.
     pub size: Option<u64>,
     pub rounds: usize,
-    /// Directory for the benchmark's files. It is removed before and after.
+    /// An empty directory for the benchmark's files. It isn't in the system's temporary directory, which may be in
+    /// memory, where an fsync costs nothing.
     pub directory: PathBuf,
     /// The values of `--only`. A line is measured if its name contains one of them, or if the list is empty.
     pub only: Vec<String>,
@@ -90,15 +87,6 @@ impl Options {
     fn is_chosen(&self, line: &str) -> bool {
         self.only.is_empty() || self.only.iter().any(|part| line.contains(part.as_str()))
     }
-
-    /// Runs `work` in the benchmark's directory, which is empty before and removed afterwards.
-    fn in_directory(&self, work: impl FnOnce(&Path) -> anyhow::Result<()>) -> anyhow::Result<()> {
-        let _ = fs::remove_dir_all(&self.directory);
-        fs::create_dir_all(&self.directory)?;
-        let outcome = work(&self.directory);
-        let _ = fs::remove_dir_all(&self.directory);
-        outcome
-    }
 }
 
 fn main() -> anyhow::Result<()> {
@@ -109,7 +97,7 @@ fn main() -> anyhow::Result<()> {
         [.., "-http-addr", address, "-raft-addr", _, speed::baseline::FLAG, data] => {
             speed::baseline::serve(address, Path::new(data))
         }
-        ["--train"] => speed::train(&directory).and_then(|()| apps::train(&directory)),
+        ["--train"] => in_empty(&directory, || training::run(&directory)),
         _ => run(&arguments, directory),
     }
 }
@@ -140,12 +128,21 @@ fn run(arguments: &[String], directory: PathBuf) -> anyhow::Result<()> {
     );
     ensure!(!options.should_record || names == [COUNTS], "--record belongs to the bench counts");
     for (name, what, bench) in BENCHES {
-        if names.contains(name) || names.is_empty() && ![COUNTS, LARGE, RECOVERY].contains(name) {
+        if names.contains(name) || names.is_empty() && ![COUNTS, RECOVERY].contains(name) {
             println!("{name}: {what}");
-            bench(&options).with_context(|| format!("bench {name}"))?;
+            in_empty(&options.directory, || bench(&options)).with_context(|| format!("bench {name}"))?;
         }
     }
     Ok(())
+}
+
+/// Runs `work` with `directory` empty before, and removed afterwards.
+fn in_empty(directory: &Path, work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let _ = fs::remove_dir_all(directory);
+    fs::create_dir_all(directory)?;
+    let outcome = work();
+    let _ = fs::remove_dir_all(directory);
+    outcome
 }
 
 /// Parses a size: `256m`, `1g`, or a number of bytes.

@@ -1,83 +1,63 @@
-//! A node for benchmarks that transfer a lot of data. Requests have no timeout, and their bodies are streamed rather
-//! than kept in memory.
+//! Starts the nodes that are measured, and sends them requests that may take hours.
 
 use std::fs::{self, File};
-use std::io::{Read, Write};
+use std::io::Read;
 use std::path::Path;
 
 use anyhow::Context;
+use harness::node::Node;
+use serde_json::{Value, json};
 
-/// Bytes that are read at once from a response.
-const CHUNK_BYTES: usize = 256 << 10;
+/// Time limit of a request or a wait. It only ends a run that hangs.
+pub const TIMEOUT_HOURS: u64 = 4;
 
-/// A running node. It is killed when it is dropped.
-pub struct Node {
-    pub process: harness::node::Node,
-    /// Resident memory in bytes, when the node had just become ready. It is 0 after [`Node::spawn`].
-    idle: u64,
+/// Returns a node with Raft's default timeouts, which isn't started yet.
+pub fn prepare(directory: &Path, flags: &[&str]) -> Node {
+    fs::create_dir_all(directory).unwrap();
+    let mut node = Node::new(directory, flags);
+    node.use_default_timeouts();
+    node
 }
 
-impl Node {
-    /// Starts a node in `directory`, and waits until it is ready. Data that is already there is kept.
-    pub fn start(directory: &Path, flags: &[&str]) -> anyhow::Result<Self> {
-        let mut node = Self::spawn(directory, flags)?;
-        node.process.wait_until_ready();
-        node.idle = node.process.memory("VmRSS:");
-        Ok(node)
-    }
-
-    /// Like [`Node::start`], but doesn't wait.
-    pub fn spawn(directory: &Path, flags: &[&str]) -> anyhow::Result<Self> {
-        fs::create_dir_all(directory)?;
-        let mut process = harness::node::Node::new(directory, flags);
-        process.use_default_timeouts();
-        process.spawn();
-        Ok(Self { idle: 0, process })
-    }
-
-    /// Writes the body of a successful response to `out`, and returns its length.
-    pub fn get(&self, path: &str, out: &mut dyn Write) -> anyhow::Result<u64> {
-        let mut answer = ureq::get(self.process.url(path)).call()?;
-        let mut body = answer.body_mut().as_reader();
-        let mut chunk = vec![0; CHUNK_BYTES];
-        let mut length = 0;
-        loop {
-            match body.read(&mut chunk)? {
-                0 => return Ok(length),
-                count => {
-                    out.write_all(&chunk[..count])?;
-                    length += count as u64;
-                }
-            }
-        }
-    }
-
-    /// Sends a file as the body of a POST request, and returns the response.
-    pub fn post_file(&self, path: &str, file: &Path) -> anyhow::Result<String> {
-        let answer = ureq::post(self.process.url(path)).send(File::open(file)?)?;
-        Ok(answer.into_body().read_to_string()?)
-    }
-
-    /// Sends a short POST request, and returns the response.
-    pub fn post(&self, path: &str, body: &str) -> anyhow::Result<String> {
-        let answer = ureq::post(self.process.url(path)).send(body)?;
-        Ok(answer.into_body().read_to_string()?)
-    }
-
-    /// Returns the peak of the node's resident memory, in KiB above what it had right after the start.
-    pub fn peak_over_idle_kib(&self) -> u64 {
-        self.process.peak_memory().saturating_sub(self.idle) >> 10
-    }
+/// Starts a node, and waits until it is ready.
+pub fn start(directory: &Path, flags: &[&str]) -> Node {
+    let mut node = prepare(directory, flags);
+    node.start();
+    node
 }
 
-/// Whether the log archive has begun.
-pub fn has_archive(node: &Node) -> bool {
-    get(node, "/status?key=auto_backups.history.line").is_ok_and(|line| line != "")
+/// Returns the body of the response to a GET request, without keeping it in memory.
+pub fn download(node: &Node, path: &str) -> anyhow::Result<impl Read + use<>> {
+    Ok(ureq::get(node.url(path)).call().with_context(|| path.to_string())?.into_body().into_reader())
 }
 
-/// Returns the response to a GET of `path` as JSON.
-pub fn get(node: &Node, path: &str) -> anyhow::Result<serde_json::Value> {
-    let mut answer = Vec::new();
-    node.get(path, &mut answer).with_context(|| path.to_string())?;
-    Ok(serde_json::from_slice(&answer)?)
+/// Returns the response to a GET request as JSON.
+pub fn get(node: &Node, path: &str) -> anyhow::Result<Value> {
+    Ok(serde_json::from_reader(download(node, path)?)?)
+}
+
+/// Sends a POST request, and returns the response.
+pub fn post(node: &Node, path: &str, body: &str) -> anyhow::Result<String> {
+    let separator = if path.contains('?') { '&' } else { '?' };
+    let answer = ureq::post(node.url(&format!("{path}{separator}timeout={TIMEOUT_HOURS}h"))).send(body);
+    Ok(answer.with_context(|| format!("{path}\n{}", node.log()))?.into_body().read_to_string()?)
+}
+
+/// Sends a file as the body of a POST request, and returns the response.
+pub fn post_file(node: &Node, path: &str, file: &Path) -> anyhow::Result<String> {
+    Ok(ureq::post(node.url(path)).send(File::open(file)?)?.into_body().read_to_string()?)
+}
+
+/// Runs a write, and returns its index.
+pub fn write(node: &Node, sql: &str) -> anyhow::Result<u64> {
+    let answer: Value = serde_json::from_str(&post(node, "/db/execute?raft_index", &json!([sql]).to_string())?)?;
+    let index = answer["raft_index"].as_u64().filter(|_| answer["results"][0]["error"].is_null());
+    index.with_context(|| format!("{sql}: {answer}"))
+}
+
+/// Returns the first row of a query of the node's own database. It is an error if there is none.
+pub fn query(node: &Node, sql: &str) -> anyhow::Result<Value> {
+    let path = format!("/db/query?level=none&db_timeout={TIMEOUT_HOURS}h");
+    let answer: Value = serde_json::from_str(&post(node, &path, &json!([sql]).to_string())?)?;
+    answer.pointer("/results/0/values/0").cloned().with_context(|| format!("{sql}: {answer}"))
 }

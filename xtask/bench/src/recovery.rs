@@ -1,11 +1,13 @@
-//! `cargo xtask bench recovery [--size 2g]`: measures the first backups of a large database, an undo from its log
-//! archive, its recovery, and a new follower.
+//! `cargo xtask bench recovery [--size 2g]`: measures the life of a large database: its [`maintenance`], its first
+//! backups, an undo from its log archive, the [`changes`] that later backups upload, its recovery, and a new follower.
 //!
 //! Each step runs once. Reads, writes and disk space are multiples of the database's size. They are those of the whole
 //! process, so they include background work such as scrubbing. The benchmark needs `sqlite3`, `zstd`, and free disk
-//! space of a little over three times the size.
+//! space of about four times the size.
 
+mod changes;
 mod cost;
+mod maintenance;
 mod store;
 
 use std::fs::{self, File};
@@ -15,14 +17,13 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use harness::node::{try_get, write_config};
+use harness::node::{Node, try_get, write_config};
 use harness::usage;
-use serde_json::{Value, json};
+use serde_json::Value;
 
-use super::Options;
-use super::bases::{run_program, write};
-use super::node::{Node, get};
-use super::table::timed;
+use crate::Options;
+use crate::measure::{execute, processor_time, timed};
+use crate::node::{self, TIMEOUT_HOURS, get, post, post_file, query, write};
 use cost::Cost;
 use store::Store;
 
@@ -31,8 +32,6 @@ const SIZE: u64 = 2 << 30;
 /// Space that a row takes, with its entries in the indexes.
 const ROW_BYTES: u64 = 410;
 
-/// Time limit of each wait. It only ends a run that hangs.
-const TIMEOUT_HOURS: u64 = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Pause between the updates during the backups.
@@ -53,18 +52,18 @@ struct Setup {
 }
 
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    options.in_directory(|directory| measure(directory, options.size.unwrap_or(SIZE)))
-}
-
-fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
-    let [source, objects, old, new, follower] =
-        ["source.sqlite", "store", "old", "new", "follower"].map(|name| directory.join(name));
-    let rows = (size / ROW_BYTES).max(10);
+    let directory = &options.directory;
+    let [source, maintained, objects, old, new, follower] =
+        ["source.sqlite", "maintained", "store", "old", "new", "follower"].map(|name| directory.join(name));
+    let rows = (options.size.unwrap_or(SIZE) / ROW_BYTES).max(1000);
     make(&source, rows)?;
     let bytes = fs::metadata(&source)?.len();
     println!("  database of {} MiB, {rows} rows", bytes >> 20);
     let zstd = unpack_time(&source).context("zstd")?;
     line("processor time of zstd -d, s", zstd.as_secs_f64(), None);
+
+    maintenance::measure(&maintained, &source, rows).context("maintenance")?;
+    fs::remove_dir_all(&maintained)?;
 
     let store = Store::start(&objects)?;
     let config = write_config(directory, "backup.json", &store.settings());
@@ -72,17 +71,18 @@ fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
 
     // Backups are off at first, because the first ones would otherwise be of an empty database.
     println!("  boot");
-    let mut node = Node::start(&old, &[])?;
-    Cost::of(&node, || node.post_file("/boot", &source))?.print_time_and_memory();
+    let mut node = node::start(&old, &[]);
+    Cost::of(&node, || post_file(&node, "/boot", &source))?.print_time_and_memory();
     fs::remove_file(&source)?;
-    node.process.kill();
-    node.process.set_flags(&["-auto-backup", &setup.config, "-recent-past", "0s"]);
-    node.process.spawn();
+    node.kill();
+    node.set_flags(&["-auto-backup", &setup.config, "-recent-past", "0s"]);
+    node.spawn();
     setup.back_up(&node).context("backups")?;
     setup.undo(&node).context("undo")?;
+    changes::measure(&node, &setup.store, rows).context("changes")?;
     // No full backup or base backup has this write, so the recovery has to replay the log archive.
     write(&node, "UPDATE orders SET cents = cents + 1 WHERE id = 1")?;
-    post(&node, "/auto-backup?")?;
+    post(&node, "/auto-backup", "")?;
     let expected = query(&node, CHECKSUM)?;
     drop(node);
     fs::remove_dir_all(&old)?;
@@ -91,10 +91,10 @@ fn measure(directory: &Path, size: u64) -> anyhow::Result<()> {
     // The leader goes on without backups, so that the follower gets the disk space of the store.
     drop(setup);
     fs::remove_dir_all(&objects)?;
-    node.process.set_flags(&[]);
-    node.process.spawn();
+    node.set_flags(&[]);
+    node.spawn();
     wait_until_ready(&node)?;
-    join(&node, &follower, &expected).context("follower")
+    add_follower(&node, &follower, &expected).context("follower")
 }
 
 /// Creates a table of orders with two indexes, one of them on random values. It compresses to less than half.
@@ -115,14 +115,14 @@ fn make(path: &Path, rows: u64) -> anyhow::Result<()> {
          CREATE INDEX customer ON orders(customer);
          CREATE INDEX created ON orders(created);"
     );
-    run_program(Command::new("sqlite3").arg(path).arg(sql)).context("sqlite3").map(drop)
+    execute(Command::new("sqlite3").arg(path).arg(sql)).map(drop)
 }
 
 /// Compresses `file` and unpacks it again in its place. Returns the processor time of the unpacking.
 fn unpack_time(file: &Path) -> anyhow::Result<Duration> {
     let packed = file.with_extension("zst");
-    run_program(Command::new("zstd").args(["-1", "--rm"]).arg(file).arg("-o").arg(&packed))?;
-    let time = run_program(Command::new("zstd").arg("-d").arg(&packed).arg("-o").arg(file))?;
+    execute(Command::new("zstd").args(["-1", "--rm"]).arg(file).arg("-o").arg(&packed))?;
+    let time = processor_time(Command::new("zstd").arg("-d").arg(&packed).arg("-o").arg(file))?;
     fs::remove_file(packed)?;
     File::open(file)?.sync_all()?;
     Ok(time)
@@ -131,14 +131,14 @@ fn unpack_time(file: &Path) -> anyhow::Result<Duration> {
 impl Setup {
     fn back_up(&self, node: &Node) -> anyhow::Result<()> {
         println!("  first base backup, first full backup and its check, under updates");
-        let mut id = 0;
+        let mut updates = 0;
         let cost = Cost::of(node, || {
             wait_until_ready(node)?;
             wait(node, UPDATE_PAUSE, || {
-                id = (id + 2_654_435_761) % self.rows;
-                write(node, &format!("UPDATE orders SET cents = cents + 1 WHERE id = {id} + 1"))?;
+                updates += 1;
+                write(node, &scattered_update(updates, self.rows))?;
                 let uploader = get(node, "/debug/vars")?["uploader"].take();
-                ensure!(uploader["num_verifications_fail"] == 0, "the check has failed\n{}", node.process.log());
+                ensure!(uploader["num_verifications_fail"] == 0, "the check has failed\n{}", node.log());
                 let base = get(node, "/status?key=auto_backups.history.base_index")?;
                 Ok(uploader["num_verifications_ok"] != 0 && base.as_u64() > Some(0))
             })
@@ -152,16 +152,16 @@ impl Setup {
     fn undo(&self, node: &Node) -> anyhow::Result<()> {
         println!("  undo of one row from the log archive");
         // This makes a base backup. The undo would otherwise replay the updates, whose number varies.
-        post(node, "/recovery-points?name=updated&")?;
+        post(node, "/recovery-points?name=updated", "")?;
         let expected = query(node, CHECKSUM)?;
         let index = write(node, &format!("DELETE FROM orders WHERE id = {}", self.rows / 2))?;
         write(node, "INSERT INTO written VALUES(1)")?;
-        post(node, "/auto-backup?")?;
+        post(node, "/auto-backup", "")?;
         // After a checkpoint, only the store has the state before the deletion.
-        node.post("/snapshot", "")?;
+        post(node, "/snapshot", "")?;
 
         self.store.take_traffic();
-        let cost = Cost::of(node, || post(node, &format!("/db/restore?write={index}&")))?;
+        let cost = Cost::of(node, || post(node, &format!("/db/restore?write={index}"), ""))?;
         let traffic = self.store.take_traffic();
         ensure!(traffic.reads_of_pages() > 0, "the undo has read no pages from the log archive");
         cost.print_time_and_memory();
@@ -174,7 +174,8 @@ impl Setup {
     fn recover(&self, directory: &Path, zstd: Duration, expected: &Value) -> anyhow::Result<Node> {
         println!("  recovery, until the first write");
         self.store.take_traffic();
-        let mut node = Node::spawn(directory, &["-auto-restore", &self.config, "-auto-backup", &self.config])?;
+        let mut node = node::prepare(directory, &["-auto-restore", &self.config, "-auto-backup", &self.config]);
+        node.spawn();
         let cost = Cost::of(&node, || {
             wait_until_ready(&node)?;
             write(&node, "INSERT INTO written VALUES(2)")
@@ -188,10 +189,10 @@ impl Setup {
         line("peak disk space, times the file", self.times(cost.disk_bytes), Some(1.1));
 
         println!("  from there until the store has that write");
-        Cost::of(&node, || post(&node, "/auto-backup?"))?.print_time_and_memory();
+        Cost::of(&node, || post(&node, "/auto-backup", ""))?.print_time_and_memory();
         verify(&node, expected)?;
         // Its background work would slow down the baseline.
-        node.process.kill();
+        node.kill();
 
         println!("  bare download of the same objects, over {} connections", store::CONNECTIONS);
         let mut bytes = 0;
@@ -207,16 +208,17 @@ impl Setup {
     }
 }
 
-fn join(leader: &Node, directory: &Path, expected: &Value) -> anyhow::Result<()> {
+fn add_follower(leader: &Node, directory: &Path, expected: &Value) -> anyhow::Result<()> {
     println!("  new follower, until it is ready and has the last write");
-    leader.process.forget_peak_memory();
-    let node = Node::spawn(directory, &["-node-id", "2", "-join", &leader.process.raft()])?;
+    leader.forget_peak_memory();
+    let mut node = prepare_to_join(leader, directory);
+    node.spawn();
     let cost = Cost::of(&node, || {
         wait_until_ready(&node)?;
         wait(&node, POLL_INTERVAL, || Ok(query(&node, "SELECT n FROM written WHERE n = 2").is_ok()))
     })?;
     cost.print_time_and_memory();
-    line("peak memory of the leader, MiB", (leader.process.peak_memory() >> 20) as f64, None);
+    line("peak memory of the leader, MiB", (leader.peak_memory() >> 20) as f64, None);
     verify(&node, expected)
 }
 
@@ -227,31 +229,29 @@ fn verify(node: &Node, expected: &Value) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns the first row of a query of the node's own database. It is an error if there is none.
-fn query(node: &Node, sql: &str) -> anyhow::Result<Value> {
-    let path = format!("/db/query?level=none&timeout={TIMEOUT_HOURS}h&db_timeout={TIMEOUT_HOURS}h");
-    let answer: Value = serde_json::from_str(&node.post(&path, &json!([sql]).to_string())?)?;
-    answer.pointer("/results/0/values/0").cloned().with_context(|| format!("{sql}: {answer}"))
+/// Returns a node that joins `leader` when it is started.
+fn prepare_to_join(leader: &Node, directory: &Path) -> Node {
+    node::prepare(directory, &["-node-id", "2", "-join", &leader.raft()])
 }
 
-/// Sends a request that may take long. `path` ends with `?` or `&`.
-fn post(node: &Node, path: &str) -> anyhow::Result<String> {
-    node.post(&format!("{path}timeout={TIMEOUT_HOURS}h"), "").with_context(|| format!("{path}\n{}", node.process.log()))
+/// Returns an update of one of `rows` orders. Consecutive numbers lead to orders that are far apart.
+fn scattered_update(number: u64, rows: u64) -> String {
+    format!("UPDATE orders SET cents = cents + 1 WHERE id = {}", number * 2_654_435_761 % rows + 1)
 }
 
 fn wait_until_ready(node: &Node) -> anyhow::Result<()> {
     // The probes count for the node's processor time, so they share a connection.
-    let agent = node.process.agent();
-    let url = node.process.url("/readyz");
+    let agent = node.agent();
+    let url = node.url("/readyz");
     wait(node, POLL_INTERVAL, || Ok(try_get(&agent, &url).is_ok_and(|answer| answer.status == 200)))
 }
 
 fn wait(node: &Node, pause: Duration, mut is_done: impl FnMut() -> anyhow::Result<bool>) -> anyhow::Result<()> {
     let began = Instant::now();
     while !is_done()? {
-        let is_running = usage::memory(node.process.process_id(), "VmRSS:").is_some();
-        ensure!(is_running, "the node has ended\n{}", node.process.log());
-        ensure!(began.elapsed() < Duration::from_hours(TIMEOUT_HOURS), "there is no time left\n{}", node.process.log());
+        let is_running = usage::memory(node.process_id(), "VmRSS:").is_some();
+        ensure!(is_running, "the node has ended\n{}", node.log());
+        ensure!(began.elapsed() < Duration::from_hours(TIMEOUT_HOURS), "there is no time left\n{}", node.log());
         sleep(pause);
     }
     Ok(())

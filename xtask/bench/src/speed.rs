@@ -1,41 +1,30 @@
-//! `cargo xtask bench speed`: compares rqlited with a minimal server, the baseline ([`baseline`]).
+//! `cargo xtask bench speed`: compares rqlited with a minimal server ([`baseline`]), or with another build of rqlited.
 //!
 //! The two servers are measured alternately, in the same run. The result is the ratio of their rates, because absolute
-//! rates vary too much with the state of the machine. The server's CPU time for each response is also shown, because it
-//! is less noisy. For both servers, the client shares the machine's cores with the server.
+//! rates vary too much with the state of the machine. The server's CPU time and context switches for each response are
+//! also shown, because they are less noisy. For both servers, the client shares the machine's cores with the server.
 
-mod alone;
-mod archive;
-mod attestation;
 pub mod baseline;
-pub mod client;
-mod cluster;
-mod distance;
-mod recent_past;
-pub mod server;
-mod tls;
-mod training;
 
+use std::env;
+use std::fs::File;
+use std::os::unix::fs::FileExt;
 use std::path::Path;
-use std::time::Duration;
-use std::{env, fs};
+use std::time::{Duration, Instant};
 
 use anyhow::ensure;
 use harness::node::Node;
-use tempfile::TempDir;
 use tokio::runtime::Runtime;
 
-use crate::Options;
-use crate::table::{Ratio, median};
-use client::Request;
+use crate::client::{self, Request};
+use crate::measure::{ROUND_TIME, Ratio, median};
+use crate::requests::{CREATE, MANY, batch, queued_write, read, write};
+use crate::{Options, node};
 
 /// The ratio that a server should reach if another build of it is the baseline (`--against`).
 const REGRESSION_RATIO_MIN: f64 = 0.95;
 
-const MANY: usize = 64;
-
 /// A comparison of rqlited with the baseline.
-#[derive(Clone)]
 struct Comparison {
     name: &'static str,
     /// The request to rqlited.
@@ -47,126 +36,114 @@ struct Comparison {
     target: f64,
 }
 
+/// What a server has done in one round.
+struct Round {
+    per_second: f64,
+    /// CPU time per response. `switches` is also per response.
+    processor_us: f64,
+    switches: f64,
+}
+
 pub fn run(options: &Options) -> anyhow::Result<()> {
-    let directory = scratch(&options.directory)?;
-    let runtime = Runtime::new()?;
-    let directory = directory.path();
-    let chosen = comparisons().into_iter().filter(|comparison| options.is_chosen(comparison.name));
+    let mut chosen = comparisons();
+    chosen.retain(|comparison| options.is_chosen(comparison.name));
+    ensure!(!chosen.is_empty(), "--only chooses no line");
+    println!("a bare write and fsync take {:.1?}", fsync_time(&options.directory.join("fsync"))?);
+
+    let mut other = node::prepare(&options.directory.join("other"), &[]);
     if let Some(program) = &options.against {
-        let mut other = server::prepare(&directory.join("other"), &[]);
         other.program.clone_from(program);
         other.start();
-        server::create(&other);
-        let chosen = chosen.map(|comparison| Comparison {
-            theirs: comparison.ours.clone(),
-            target: REGRESSION_RATIO_MIN,
-            ..comparison
-        });
-        ensure!(
-            chosen.clone().next().is_some(),
-            "--only chooses none of the lines that have a server as their baseline"
-        );
-        runtime.block_on(compare(directory, chosen, &other, options.rounds));
-        return Ok(());
+        other.execute(CREATE);
+        for comparison in &mut chosen {
+            comparison.theirs = comparison.ours.clone();
+            comparison.target = REGRESSION_RATIO_MIN;
+        }
+    } else {
+        other.program = env::current_exe()?;
+        other.set_flags(&[baseline::FLAG]);
+        other.start();
     }
-    attestation::run(&directory.join("attestation"), options);
-    runtime.block_on(cluster::run(directory, options));
-    runtime.block_on(alone::run(&directory.join("alone"), options));
-    runtime.block_on(tls::run(&directory.join("tls"), options));
-    runtime.block_on(archive::run(&directory.join("history"), options));
-    runtime.block_on(recent_past::run(&directory.join("recent"), options));
-
-    let mut baseline = server::prepare(&directory.join("floor"), &[baseline::FLAG]);
-    baseline.program = env::current_exe()?;
-    baseline.start();
-    runtime.block_on(compare(directory, chosen, &baseline, options.rounds));
+    let ours = node::start(&options.directory.join("ours"), &[]);
+    ours.execute(CREATE);
+    Runtime::new()?.block_on(async {
+        for server in [&other, &ours] {
+            client::try_once(None, server.http(), &batch()).await.expect("the first rows were inserted");
+        }
+        for comparison in chosen {
+            comparison.run(&ours, &other, options.rounds).await;
+        }
+    });
     Ok(())
-}
-
-/// Runs the training workload for profile-guided optimisation ([`training`]).
-pub fn train(directory: &Path) -> anyhow::Result<()> {
-    Runtime::new()?.block_on(training::run(scratch(directory)?.path()));
-    Ok(())
-}
-
-/// Creates a temporary directory inside `directory`. The system's temporary directory isn't used, because it may be in
-/// memory, where an fsync costs nothing.
-pub fn scratch(directory: &Path) -> anyhow::Result<TempDir> {
-    fs::create_dir_all(directory)?;
-    Ok(tempfile::tempdir_in(directory)?)
-}
-
-/// Starts a node, and compares it with `baseline`, whose table is empty.
-async fn compare(directory: &Path, chosen: impl Iterator<Item = Comparison>, baseline: &Node, rounds: usize) {
-    let ours = server::start(&directory.join("node"), &[]);
-    server::create(&ours);
-    for server in [baseline, &ours] {
-        let insert = Request::post("/db/execute", inserts(100));
-        client::rate(server.http(), 1, &insert, Duration::from_nanos(1)).await;
-    }
-    for comparison in chosen {
-        comparison.run(&ours, baseline, rounds).await;
-    }
 }
 
 fn comparisons() -> Vec<Comparison> {
-    let hello = Request::get("/hello");
-    let write = write();
-    let batch = Request::post("/db/execute", inserts(100));
-    let compare = |name, ours: &Request, theirs: &Request, connections, target| Comparison {
-        name,
-        ours: ours.clone(),
-        theirs: theirs.clone(),
-        connections,
-        target,
-    };
+    let compare = |name, ours, theirs, connections, target| Comparison { name, ours, theirs, connections, target };
     vec![
-        compare("write, 1 connection", &write, &write, 1, 0.60),
-        compare("write, 64 connections", &write, &write, MANY, 0.55),
-        compare("batches of 100", &batch, &batch, MANY, 0.60),
-        compare("read none", &read("none"), &read("none"), MANY, 0.70),
-        compare("read weak", &read("weak"), &read("none"), MANY, 0.70),
-        compare("read linearizable", &read("linearizable"), &read("none"), MANY, 0.50),
-        compare("read strong / write", &read("strong"), &write, MANY, 0.60),
-        compare("queued write / empty", &Request::post("/db/execute?queue", inserts(1)), &hello, MANY, 0.80),
+        compare("write, 1 connection", write(), write(), 1, 0.60),
+        compare("write, 64 connections", write(), write(), MANY, 0.55),
+        compare("batches of 100", batch(), batch(), MANY, 0.60),
+        compare("read none", read("none"), read("none"), MANY, 0.70),
+        compare("read weak", read("weak"), read("none"), MANY, 0.70),
+        compare("read linearizable", read("linearizable"), read("none"), MANY, 0.50),
+        compare("read strong / write", read("strong"), write(), MANY, 0.60),
+        compare("queued write / empty", queued_write(), Request::get("/hello"), MANY, 0.80),
     ]
 }
 
-/// Returns a request that reads one row at this consistency level.
-pub fn read(level: &str) -> Request {
-    Request::get(&format!("/db/query?level={level}&q=SELECT%20*%20FROM%20foo%20WHERE%20id=1"))
-}
-
-/// Returns a request that inserts one row.
-pub fn write() -> Request {
-    Request::post("/db/execute", inserts(1))
-}
-
-fn verdict(is_reached: bool) -> &'static str {
-    if is_reached { "ok" } else { "MISSED" }
-}
-
-fn inserts(count: usize) -> String {
-    serde_json::to_string(&vec!["INSERT INTO foo(name) VALUES('fiona')"; count]).unwrap()
+/// Returns how long a small write and its fsync take, in a new file at `path` whose blocks were written before.
+fn fsync_time(path: &Path) -> anyhow::Result<Duration> {
+    const WRITES: u32 = 2000;
+    let record = [2; 200];
+    let file = File::create(path)?;
+    file.write_all_at(&record.repeat(WRITES as usize), 0)?;
+    file.sync_all()?;
+    let began = Instant::now();
+    for number in 0..WRITES {
+        file.write_all_at(&record, u64::from(number) * record.len() as u64)?;
+        file.sync_data()?;
+    }
+    Ok(began.elapsed() / WRITES)
 }
 
 impl Comparison {
     async fn run(&self, ours: &Node, baseline: &Node, count: usize) {
-        let mut rounds = Vec::new();
-        let mut cpu = [Vec::new(), Vec::new()];
+        let mut our_rounds = Vec::new();
+        let mut their_rounds = Vec::new();
         for _ in 0..count {
-            let theirs = server::measure(baseline, self.connections, &self.theirs, &mut cpu[1]).await;
-            let ours = server::measure(ours, self.connections, &self.ours, &mut cpu[0]).await;
-            rounds.push((ours, theirs));
+            their_rounds.push(Round::measure(baseline, self.connections, &self.theirs).await);
+            our_rounds.push(Round::measure(ours, self.connections, &self.ours).await);
         }
-        let Ratio { ratio, ours, theirs, min, max } = Ratio::of(rounds);
-        let [our_cpu, their_cpu] = cpu.map(median);
+        let rates = our_rounds.iter().zip(&their_rounds).map(|(ours, theirs)| (ours.per_second, theirs.per_second));
+        let Ratio { ratio, ours, theirs, min, max } = Ratio::of(rates.collect());
         println!(
-            "{:<24} {ours:>8.0}/s {our_cpu:>5.0} us   baseline {theirs:>8.0}/s {their_cpu:>5.0} us   ratio {ratio:.2} ({min:.2}..{max:.2}), \
-             at least {:.2}  {}",
+            "{:<24} {ours:>8.0}/s {}   baseline {theirs:>8.0}/s {}   ratio {ratio:.2} ({min:.2}..{max:.2}), at least {:.2}  {}",
             self.name,
+            median_costs(&our_rounds),
+            median_costs(&their_rounds),
             self.target,
-            verdict(ratio >= self.target),
+            if ratio >= self.target { "ok" } else { "MISSED" },
         );
     }
+}
+
+impl Round {
+    async fn measure(server: &Node, connections: usize, request: &Request) -> Self {
+        let processor_time = server.processor_time();
+        let switches = server.switches();
+        let began = Instant::now();
+        let responses = client::repeat(None, server.http(), connections, request, ROUND_TIME).await as f64;
+        Self {
+            per_second: responses / began.elapsed().as_secs_f64(),
+            processor_us: (server.processor_time() - processor_time).as_secs_f64() * 1e6 / responses,
+            // The switches of a thread that has ended no longer count.
+            switches: server.switches().saturating_sub(switches) as f64 / responses,
+        }
+    }
+}
+
+fn median_costs(rounds: &[Round]) -> String {
+    let processor_us = median(rounds.iter().map(|round| round.processor_us));
+    let switches = median(rounds.iter().map(|round| round.switches));
+    format!("{processor_us:>5.0} µs {switches:>4.1} switches")
 }

@@ -1,7 +1,7 @@
 //! Records the profile for profile-guided optimisation (PGO) of the server.
 //!
 //! An instrumented build of the server counts its branches under the training workload
-//! (`xtask/bench/src/speed/training.rs`). The instrumented build must use the same cargo profile as the final build,
+//! (`xtask/bench/src/training.rs`). The instrumented build must use the same cargo profile as the final build,
 //! including LTO, because the symbol names depend on these settings.
 
 use std::collections::HashSet;

@@ -1,7 +1,7 @@
 //! An S3 bucket that is as slow as a distant one, and records its traffic.
 //!
-//! Unlike the store of `bases`, it accepts uploads. Unlike that of the tests, it keeps the objects on the disk. It has
-//! one writer at a time, so it ignores the conditions of requests other than `If-None-Match`.
+//! Unlike the store of the tests, it keeps the objects on the disk. It has one writer at a time, so it ignores the
+//! conditions of requests other than `If-None-Match`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::CStr;
@@ -48,6 +48,7 @@ pub struct Store {
 #[derive(Default)]
 pub struct Traffic {
     pub requests: usize,
+    pub uploaded_bytes: usize,
     /// The key, the start and the end of each read.
     reads: Vec<(String, u64, u64)>,
 }
@@ -140,6 +141,7 @@ impl Bucket {
         self.state().traffic.requests += 1;
         let (request, body) = request.into_parts();
         let body = to_bytes(body, usize::MAX).await?;
+        self.state().traffic.uploaded_bytes += body.len();
         tokio::time::sleep_until((began + DELAY + transfer_time(body.len() as u64)).into()).await;
         tokio::task::spawn_blocking(move || self.answer(&request, &body)).await?
     }

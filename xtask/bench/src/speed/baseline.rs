@@ -47,12 +47,8 @@ pub fn serve(address: &str, directory: &Path) -> anyhow::Result<()> {
     let (apply, applied) = channel();
     let (read, reads) = channel();
     let writer = Connection::open(database(directory)).unwrap();
-    writer
-        .execute_batch(
-            "PRAGMA journal_mode=WAL; PRAGMA synchronous=OFF; PRAGMA wal_autocheckpoint=0; \
-             CREATE TABLE foo(id INTEGER NOT NULL PRIMARY KEY, name TEXT)",
-        )
-        .unwrap();
+    writer.execute_batch("PRAGMA journal_mode=WAL; PRAGMA synchronous=OFF; PRAGMA wal_autocheckpoint=0").unwrap();
+    writer.execute_batch(crate::requests::CREATE).unwrap();
     let file = File::create(directory.join("log")).unwrap();
     // The file has its full size from the start, as the log segments of rqlited have.
     file.set_len(LOG_BYTES).unwrap();

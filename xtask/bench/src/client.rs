@@ -58,41 +58,16 @@ impl Connection {
     }
 }
 
-/// Returns the number of responses per second over `connections` connections.
-pub async fn rate(address: &str, connections: usize, request: &Request, time: Duration) -> f64 {
-    rate_over(None, address, connections, request, time).await
-}
-
-/// Does the same as [`rate`], over TLS if there is a connector.
-pub async fn rate_over(
+/// Sends `request` over `connections` connections for the given `time`, over TLS if there is a connector. Returns the
+/// number of responses.
+pub async fn repeat(
     tls: Option<&TlsConnector>,
     address: &str,
     connections: usize,
     request: &Request,
     time: Duration,
-) -> f64 {
-    let started = Instant::now();
-    let total = times(tls, address, connections, request, started + time).await.len();
-    total as f64 / started.elapsed().as_secs_f64()
-}
-
-/// Returns the number of responses per second, and their p99 latency in microseconds.
-pub async fn rate_and_p99_us(address: &str, connections: usize, request: &Request, time: Duration) -> (f64, f64) {
-    let started = Instant::now();
-    let mut times = times(None, address, connections, request, started + time).await;
-    let rate = times.len() as f64 / started.elapsed().as_secs_f64();
-    times.sort_unstable();
-    (rate, f64::from(times[times.len() * 99 / 100]))
-}
-
-/// Returns how many microseconds each response took.
-async fn times(
-    tls: Option<&TlsConnector>,
-    address: &str,
-    connections: usize,
-    request: &Request,
-    until: Instant,
-) -> Vec<u32> {
+) -> u64 {
+    let until = Instant::now() + time;
     let mut tasks = JoinSet::new();
     for _ in 0..connections {
         let tls = tls.cloned();
@@ -100,36 +75,18 @@ async fn times(
         let request = request.clone();
         tasks.spawn(async move { send_until(tls.as_ref(), &address, &request, until).await });
     }
-    tasks.join_all().await.concat()
+    tasks.join_all().await.into_iter().sum()
 }
 
-/// Returns how many microseconds a response takes, over one connection. The client has a single thread: with several,
-/// waking them would take longer than the node's work.
-pub async fn latency_us(address: &str, request: &Request, time: Duration) -> f64 {
-    let address = address.to_owned();
-    let request = request.clone();
-    let measure = move || {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        1e6 / runtime.block_on(rate(&address, 1, &request, time))
-    };
-    tokio::task::spawn_blocking(measure).await.unwrap()
-}
-
-async fn send_until(tls: Option<&TlsConnector>, address: &str, request: &Request, until: Instant) -> Vec<u32> {
+async fn send_until(tls: Option<&TlsConnector>, address: &str, request: &Request, until: Instant) -> u64 {
     let (mut sender, driver) = connect(tls, address).await.unwrap();
-    let mut times = Vec::new();
-    let mut asked = Instant::now();
-    loop {
+    let mut responses = 0;
+    while Instant::now() < until {
         send_checked(&mut sender, address, request).await;
-        let now = Instant::now();
-        times.push((now - asked).as_micros() as u32);
-        if now >= until {
-            break;
-        }
-        asked = now;
+        responses += 1;
     }
     driver.abort();
-    times
+    responses
 }
 
 /// Opens a connection. Returns a sender of requests, and the task that moves the bytes.
@@ -172,13 +129,9 @@ fn is_good(status: StatusCode, body: &[u8]) -> bool {
     status == 200 && !body.windows(7).any(|window| window == b"\"error\"")
 }
 
-/// Sends a request over a new connection. Returns the response's body, or `None` after any error.
-pub async fn try_once(address: &str, request: &Request) -> Option<Bytes> {
-    try_over(None, address, request).await
-}
-
-/// Does the same as [`try_once`], over TLS if there is a connector.
-pub async fn try_over(tls: Option<&TlsConnector>, address: &str, request: &Request) -> Option<Bytes> {
+/// Sends a request over a new connection, with TLS if there is a connector. Returns the response's body, or `None`
+/// after any error.
+pub async fn try_once(tls: Option<&TlsConnector>, address: &str, request: &Request) -> Option<Bytes> {
     let (mut sender, driver) = connect(tls, address).await?;
     let response = sender.send_request(request.to_http(address)).await.ok()?;
     let status = response.status();
