@@ -28,6 +28,8 @@ pub fn cargo_for_tests(verb: &str) -> Command {
 /// these variables, it would rebuild other packages.
 pub fn plain(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
+    // This comes from `.cargo/config.toml`, which mustn't apply to builds of other commits or of other people's code.
+    command.env_remove("LIBSQLITE3_FLAGS");
     for (name, _) in env::vars_os() {
         if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|of_us| name.to_string_lossy().starts_with(of_us)) {
             command.env_remove(name);

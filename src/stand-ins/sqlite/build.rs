@@ -83,7 +83,7 @@ fn main() {
     let status = command.status().expect("a C compiler is installed");
     assert!(status.success(), "{command:?} failed: {status}");
 
-    // libsqlite3-sys also provides a SQLite, with other options. `+whole-archive` links all of ours, so no symbol
-    // remains that the linker would take from the other copy.
+    // Without `.cargo/config.toml`, libsqlite3-sys also provides a SQLite, with other options. `+whole-archive` links all
+    // of ours, so no symbol remains that the linker would take from the other copy.
     build.object(object).link_lib_modifier("+whole-archive").compile("rqlite_sqlite");
 }
