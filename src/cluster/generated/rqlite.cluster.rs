@@ -32,7 +32,7 @@ pub mod request {
 /// Asks a node about its cluster. The node's hello has already said who it is.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Describe {
-    /// The receiver must confirm that it is the leader, or else answer with a failure. Older releases ignore this field.
+    /// The receiver must confirm that it is the leader, or else answer with a failure.
     #[prost(bool, tag = "1")]
     pub as_leader: bool,
 }
@@ -164,7 +164,7 @@ pub struct Forward {
     /// IP address of the client.
     #[prost(string, tag = "4")]
     pub client: ::prost::alloc::string::String,
-    /// Whether the client speaks HTTP/1.0. Older versions neither send nor read this.
+    /// Whether the client speaks HTTP/1.0.
     #[prost(bool, tag = "5")]
     pub is_http_10: bool,
 }
@@ -207,20 +207,19 @@ pub struct Description {
     /// then take over leadership.
     #[prost(bool, tag = "5")]
     pub is_empty: bool,
-    /// Ids of all members, if the node leads. Older releases leave this empty.
+    /// Ids of all members, if the node leads.
     #[prost(string, repeated, tag = "6")]
     pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The oldest state that the node keeps for time-travel queries, if it keeps any. Older releases leave this out.
+    /// The oldest state that the node keeps for time-travel queries, if it keeps any.
     #[prost(message, optional, tag = "7")]
     pub recent_past: ::core::option::Option<RecentPast>,
-    /// Whether the node can't vouch for `members`: it doesn't lead, or its last change of members isn't committed. Older
-    /// releases leave this out.
+    /// Whether the node can't vouch for `members`: it doesn't lead, or its last change of members isn't committed.
     #[prost(bool, tag = "8")]
     pub is_membership_unconfirmed: bool,
     /// If the cluster begins with a recovery: what a follower that lacks the database waits for.
     #[prost(string, optional, tag = "9")]
     pub recovery: ::core::option::Option<::prost::alloc::string::String>,
-    /// Whether the leader has been asked to stop, and whether it makes no log archive. Older releases leave these out.
+    /// Whether the leader has been asked to stop, and whether it makes no log archive. Release 0.5.0 leaves these out.
     #[prost(bool, tag = "10")]
     pub is_stopping: bool,
     #[prost(bool, tag = "11")]

@@ -26,7 +26,7 @@ pub struct Hello {
     /// Fingerprint of the node's SQLite and its options.
     #[prost(string, tag = "10")]
     pub fingerprint: ::prost::alloc::string::String,
-    /// Random name of the node's data directory, drawn at its first start. Empty if the node runs an older version.
+    /// Random name of the node's data directory, drawn at its first start.
     #[prost(string, tag = "11")]
     pub instance: ::prost::alloc::string::String,
     /// Random name of the node's process.
@@ -44,19 +44,18 @@ pub struct Hello {
     /// The highest format version that the node knows. 0 means the first version.
     #[prost(uint32, tag = "16")]
     pub format_version: u32,
-    /// The format version of the cluster that the node belongs to, and the first release that knows it.
+    /// The format version that other nodes must know to talk to this one, and the first release that knows it.
     #[prost(uint32, tag = "17")]
     pub cluster_level: u32,
     #[prost(string, tag = "18")]
     pub cluster_release: ::prost::alloc::string::String,
-    /// Whether the node was started with -fk. Absent if the node runs an older release.
+    /// Whether the node was started with -fk.
     #[prost(bool, optional, tag = "19")]
     pub foreign_keys: ::core::option::Option<bool>,
-    /// How long the node refuses its vote to other candidates after it has heard from its leader, in milliseconds. Absent
-    /// if the node runs an older release.
+    /// How long the node refuses its vote to other candidates after it has heard from its leader, in milliseconds.
     #[prost(uint64, optional, tag = "20")]
     pub lease_ms: ::core::option::Option<u64>,
-    /// How many bytes a writing statement may hold in large values on this node. Absent if the node runs an older release.
+    /// How many bytes a writing statement may hold in large values on this node.
     #[prost(uint64, optional, tag = "21")]
     pub statement_bytes: ::core::option::Option<u64>,
     /// Whether the node accepts the first bytes of a connection that are harmless to rqlite (`src/peer/greeting.rs`).
@@ -66,14 +65,14 @@ pub struct Hello {
     /// connections.
     #[prost(message, optional, tag = "23")]
     pub takeover: ::core::option::Option<Takeover>,
-    /// The release of the node's program. Empty if the node runs an older release that doesn't send this field.
+    /// The release of the node's program.
     #[prost(string, tag = "24")]
     pub release: ::prost::alloc::string::String,
-    /// The value of the node's flag -stream-fk. Absent: it was started without the flag, or runs an older version.
+    /// The value of the node's flag -stream-fk. Absent: it was started without the flag.
     #[prost(bool, optional, tag = "25")]
     pub stream_foreign_keys: ::core::option::Option<bool>,
     /// The incarnation with which the takeover from rqlite ended on this node. Unlike `incarnation`, it stays the same
-    /// after a recovery or a boot. Empty if the node's directory never was rqlite's, or the node runs an older release.
+    /// after a recovery or a boot. Empty if the node's directory never was rqlite's.
     #[prost(string, tag = "26")]
     pub takeover_incarnation: ::prost::alloc::string::String,
 }
@@ -100,7 +99,7 @@ pub struct Takeover {
     /// Whether the node has the flag -fk.
     #[prost(bool, tag = "7")]
     pub foreign_keys: bool,
-    /// An entry of the rqlite log after which the log contains no write. 0 if unknown; release 0.3.0 doesn't send it.
+    /// An entry of the rqlite log after which the log contains no write. 0 if unknown.
     #[prost(uint64, tag = "8")]
     pub write_term: u64,
     #[prost(uint64, tag = "9")]
