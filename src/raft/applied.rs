@@ -115,6 +115,34 @@ impl Applied {
         if self.format_version >= runs::FORMAT_VERSION { &self.began_with } else { &self.loaded_sha256 }
     }
 
+    /// Makes this state equal to `source`. Unlike a clone, this allocates only for what differs, so it is cheap enough
+    /// for each batch of writes.
+    pub(crate) fn copy_from(&mut self, source: &Self) {
+        fn reuse<T: Clone + Default + PartialEq>(old: &mut T, new: &T) -> T {
+            if *old == *new { mem::take(old) } else { new.clone() }
+        }
+        *self = Self {
+            membership: reuse(&mut self.membership, &source.membership),
+            fingerprint: reuse(&mut self.fingerprint, &source.fingerprint),
+            cluster_id: reuse(&mut self.cluster_id, &source.cluster_id),
+            incarnation: reuse(&mut self.incarnation, &source.incarnation),
+            recovering: reuse(&mut self.recovering, &source.recovering),
+            skipped: reuse(&mut self.skipped, &source.skipped),
+            loaded_sha256: reuse(&mut self.loaded_sha256, &source.loaded_sha256),
+            timeline: reuse(&mut self.timeline, &source.timeline),
+            began_with: reuse(&mut self.began_with, &source.began_with),
+            backup_location: reuse(&mut self.backup_location, &source.backup_location),
+            following: reuse(&mut self.following, &source.following),
+            // The clones of these share their memory.
+            runs: source.runs.clone(),
+            duties: source.duties.clone(),
+            activity: source.activity.clone(),
+            undos: source.undos.clone(),
+            unarchived_loads: source.unarchived_loads.clone(),
+            ..*source
+        };
+    }
+
     /// Notes an entry that was applied. The parameters are those of [`Runs::note`].
     pub(crate) fn note_entry(&mut self, log_id: LogId, seed: Option<u64>, has_changed: bool) {
         self.runs.note(log_id, seed, has_changed);
@@ -317,6 +345,12 @@ mod tests {
             following: Some(proto::Following { shown_index: 21, ..Default::default() }),
         };
         assert_eq!(Applied::decode(&applied.encode()).unwrap(), applied);
+
+        let mut copy = Applied::default();
+        for source in [&applied, &applied, &Applied::default()] {
+            copy.copy_from(source);
+            assert_eq!(&copy, source);
+        }
     }
 
     #[test]

@@ -40,7 +40,7 @@ use parking_lot::Mutex;
 use super::applied::Applied;
 use super::attestation::{Attestation, IndexedDigest};
 use super::load::{Load, Spool};
-use super::observed::Observed;
+use super::observed::Published;
 use super::outcomes::Outcomes;
 pub use super::response::{Refusal, Response};
 use abandoned::Abandoned;
@@ -83,10 +83,10 @@ pub struct Machine {
     /// Files that this node received from clients, and whose load or boot hasn't begun.
     spools: Vec<Spool>,
     current: Arc<CurrentDatabase>,
-    /// See [`Observed::is_vacuum_unfinished`].
+    /// See [`Observed::is_vacuum_unfinished`](crate::observed::Observed::is_vacuum_unfinished).
     is_vacuum_unfinished: bool,
     cluster: Arc<Cluster>,
-    observed: Arc<Mutex<Observed>>,
+    observed: Published,
     attestation: Attestation,
     outcomes: Arc<Mutex<Outcomes>>,
     /// `None` in a replay, which is never restarted.

@@ -1,43 +1,31 @@
-//! A copy of the state machine's state for `/status` and other readers. The copy can be read while the writer's lane is
-//! busy.
+//! The state that the machine publishes after each batch of entries. It can be read while the writer's lane is busy.
 
-use std::sync::Arc;
+use tokio::sync::watch;
 
-use super::activity::Activity;
-use super::applied::Times;
+use super::applied::Applied;
 use super::types::LogId;
-use super::undos::Undos;
 use rqlite_base::world::UnixTime;
-use rqlite_db::command::DutyRecord;
 
-/// State as of the last applied entry. This struct isn't replicated, and includes values that are local to this node,
-/// such as times.
+/// The newest [`Observed`]. Clones share it.
+#[derive(Clone)]
+pub struct Published(watch::Sender<Observed>);
+
+/// The replicated state as of the last applied entry, and what this node has noted while applying it.
 #[derive(Clone, Debug, Default)]
 pub struct Observed {
+    pub applied: Applied,
     /// The last entry that held a command; after a start or a snapshot, the last entry of that checkpoint.
     pub last_command: Option<LogId>,
     /// When `last_command` was applied here.
     pub applied_at: Option<UnixTime>,
     /// When `last_command` was proposed.
     pub proposed_at: Option<UnixTime>,
-    /// The last entry that changed the database.
-    pub last_change: Option<LogId>,
     /// Bytes of the database, including what is still in the WAL; 0 if not known yet.
     pub database_bytes: u64,
     /// Bytes that this process has written to the WAL.
     pub written: u64,
     /// Bytes of the commands that this process has applied.
     pub command_bytes: u64,
-    pub foreign_keys: bool,
-    /// Whether the cluster enforces foreign keys by default (`-fk`).
-    pub foreign_keys_default: bool,
-    /// Whether streams enforce foreign keys by default (`-stream-fk`).
-    pub stream_foreign_keys: bool,
-    pub cluster_id: String,
-    /// Fingerprint of the SQLite that the cluster has agreed on.
-    pub fingerprint: String,
-    /// See [`Applied::fingerprint_since`](super::applied::Applied::fingerprint_since).
-    pub fingerprint_since: u64,
     /// The fingerprint that the log requires at its end, including the entries that this node has skipped.
     pub required_fingerprint: String,
     /// Name of the data directory of the node that `Recompute` has chosen to apply the skipped entries; empty if no
@@ -45,35 +33,33 @@ pub struct Observed {
     pub chosen_instance: String,
     /// Whether this node skips entries because it has missed the file of a recovery.
     pub lacks_recovered_file: bool,
-    /// The cluster's format version.
-    pub format_version: u32,
-    /// See [`Applied::statement_bytes`](super::applied::Applied::statement_bytes).
-    pub statement_bytes: u64,
     pub database: DatabaseCondition,
     /// How often this process has replaced a database that was wrong or damaged.
     pub repairs: u64,
     /// Index of the last entry with which this process has replaced the database by a file; 0 if there was none.
     pub loaded_index: u64,
-    /// Index of the last boot or recovery, whose file is not in the log; 0 if there was none.
-    pub booted_index: u64,
     /// Whether the last VACUUM that this process has seen still has parts to run.
     pub is_vacuum_unfinished: bool,
-    /// Whether row changes are recorded, how many have been recorded so far, and how many of those are delivered.
-    pub captures: bool,
-    pub changes: u64,
-    pub delivered: u64,
-    /// The log archive's timeline that continues from this database, and the index of the last archived entry.
-    pub timeline: String,
-    pub archived: u64,
-    /// Index of the first entry of the oldest load that the archive still has to read from the log.
-    pub unarchived_load: Option<u64>,
-    /// As in [`Applied`](super::applied::Applied).
-    pub backup_location: String,
-    pub origin: String,
-    pub duties: Arc<[DutyRecord]>,
-    pub times: Times,
-    pub activity: Activity,
-    pub undos: Undos,
+}
+
+impl Published {
+    pub(crate) fn new(observed: Observed) -> Self {
+        Self(watch::Sender::new(observed))
+    }
+
+    /// Returns the state. The writer can't publish a new one until the result is dropped. Never get a second one while
+    /// holding the first: it could wait for the writer, which waits for the first, and that is a deadlock.
+    pub fn get(&self) -> watch::Ref<'_, Observed> {
+        self.0.borrow()
+    }
+
+    /// Changes the state in place. Wakes nobody.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut Observed)) {
+        self.0.send_if_modified(|observed| {
+            change(observed);
+            false
+        });
+    }
 }
 
 /// Whether this node's database follows the log, and if not, why.

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout};
 use super::Raft;
 use super::attestation::Attestation;
 use super::network::elsewhere;
-use super::observed::Observed;
+use super::observed::Published;
 use super::rpc::{Answer, Request, check_term, vote_of};
 use super::snapshot::receiver::Receiver;
 use super::state_machine::OnFatal;
@@ -47,7 +47,7 @@ pub struct RaftService {
     pub receiver: Receiver,
     /// Returns the number of bytes that this node can still write.
     pub free_bytes: Arc<dyn Fn() -> u64 + Send + Sync>,
-    pub observed: Arc<Mutex<Observed>>,
+    pub observed: Published,
     pub damage: DamageReport,
     /// Called with the reason if this node can't go on.
     pub on_fatal: OnFatal,
@@ -156,7 +156,7 @@ impl RaftService {
                 answer.quorum_call_ms = self.raft.contact.quorum_call().map(|time| time.as_millis() as u64);
                 answer.applied = Some(self.raft.state().applied().map_or(0, |id| id.index));
                 answer.free_bytes = (self.free_bytes)();
-                answer.is_waiting = !self.observed.lock().database.is_current();
+                answer.is_waiting = !self.observed.get().database.is_current();
                 answer.is_damaged = self.damage.is_damaged();
                 if !matches!(answer.refusal, Some(proto::append_answer::Refusal::HigherVote(_))) {
                     self.attestation().receive_findings(findings.unwrap_or_default());
@@ -249,7 +249,7 @@ impl RaftService {
             }
             // A node with a damaged database still stages the load. If all voters are damaged, a load is the only way
             // to repair them.
-            if self.observed.lock().database.passes_over() {
+            if self.observed.get().database.passes_over() {
                 return Err("this node waits until the cluster requires its SQLite".into());
             }
             Ok(self.raft.machine.call(move |machine| machine.stage(load_id)).await)

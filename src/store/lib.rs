@@ -40,12 +40,14 @@ use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use lifecycle::parts::Parts;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::World;
 use rqlite_db::command::Author;
 use rqlite_db::readers::PoolLimits;
+use rqlite_raft::observed::Observed;
 use rqlite_raft::service::RaftService;
 use rqlite_raft::snapshot::receiver::Receiver;
 use timing::Timing;
@@ -165,6 +167,12 @@ impl Store {
         self.parts.consistency.is_standby()
     }
 
+    /// Returns the state as of the last applied entry, without waiting for the writer. Drop it before the next call of
+    /// the store: see [`Published::get`](rqlite_raft::observed::Published::get).
+    pub fn observed(&self) -> watch::Ref<'_, Observed> {
+        self.parts.observed.get()
+    }
+
     /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has skipped no entry.
     pub fn applies_all_entries(&self) -> bool {
         self.parts.proposer.applies_all_entries()
@@ -172,12 +180,12 @@ impl Store {
 
     /// Whether this node applies no SQL, and waits for the database of another node.
     pub fn awaits_database(&self) -> bool {
-        !self.parts.observed.lock().database.is_current()
+        !self.observed().database.is_current()
     }
 
     /// Whether this node may answer reads from its own database when it doesn't lead.
     pub fn reads_own_database(&self) -> bool {
-        self.parts.observed.lock().database.may_serve_reads() && !self.parts.damage.avoids_own_file()
+        self.observed().database.may_serve_reads() && !self.parts.damage.avoids_own_file()
     }
 
     /// Returns the service that answers the Raft requests of other nodes.

@@ -27,7 +27,7 @@ fn a_node_with_another_sqlite_skips_what_it_would_compute_differently() {
     node.apply(request(&["INSERT INTO t VALUES (2)"]));
     assert_eq!(node.value("SELECT count(*) FROM t"), "0");
     assert_eq!(node.machine().applied().last_applied, last);
-    assert!(!node.machine().observed().lock().database.is_current());
+    assert!(!node.machine().observed().get().database.is_current());
 }
 
 #[test]
@@ -151,7 +151,7 @@ fn migrations_and_missing_arguments_keep_their_results_in_entries_of_old_rules()
             "INSERT INTO log VALUES (coalesce(?, 'null'))",
             "BEGIN; PRAGMA foreign_keys=OFF; DROP TABLE p; INSERT INTO log SELECT 'child' FROM c; COMMIT",
         ]));
-        if !node.machine().observed().lock().database.is_current() {
+        if !node.machine().observed().get().database.is_current() {
             let recompute = Recompute { fingerprint: ours.clone(), instance: instance.into(), format_version: LATEST };
             node.apply(Command { kind: Some(Kind::Recompute(recompute)), ..request(&[]) });
             node.apply_missing();

@@ -106,7 +106,7 @@ impl AutoBackups {
             let whole = |to| Extent { timeline: timeline.name.clone(), from: *first, to };
             if timeline.name == self.store.log().applied_end().timeline {
                 let saved_until = self.world.clock.now().saturating_sub(self.age_of_unsaved_writes());
-                let end = DatedEntry { index: self.store.archive().archived_index(), time: saved_until };
+                let end = DatedEntry { index: self.store.observed().applied.archived, time: saved_until };
                 overview.add(whole(end), &bases, &self.recorded_gaps(timeline));
             } else {
                 overview.ranges.push(whole(end_of(bucket, ancestor, bases.last().copied()).await?));

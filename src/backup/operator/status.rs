@@ -20,7 +20,7 @@ impl AutoBackups {
     /// Returns the age of the oldest acknowledged write that the object store lacks, or zero if it has them all. The
     /// age of a write that was made during an upload counts from the beginning of that upload.
     pub fn age_of_unsaved_writes(&self) -> Duration {
-        let times = self.store.archive().times();
+        let times = self.store.observed().applied.times;
         if times.scheduled_ms == 0 {
             // The cluster began with a takeover, or hasn't applied its first settings yet, so only an upper bound is known.
             return self.archiver().map_or(self.age(), |archiver| archiver.age()).unwrap_or_default();
@@ -38,7 +38,7 @@ impl AutoBackups {
             None => self.health().is_up_to_date() && schedule.last(Duty::Verification).error.is_empty(),
         };
         match self.lost_since() {
-            Some(time) => time.as_millis().max(self.store.archive().times().scheduled_ms),
+            Some(time) => time.as_millis().max(self.store.observed().applied.times.scheduled_ms),
             None if is_sound => 0,
             None => schedule.last(Duty::LossReport).position,
         }
@@ -49,7 +49,7 @@ impl AutoBackups {
     fn lost_since(&self) -> Option<UnixTime> {
         self.age()?;
         let [uploaded_at, _] = self.successes();
-        let location = self.store.archive().backup_location();
+        let location = self.store.observed().applied.backup_location.clone();
         if uploaded_at.is_none() && !location.is_empty() && location != self.location.to_string() {
             return Some(UnixTime::EPOCH);
         }

@@ -95,7 +95,8 @@ impl Ancestry {
                 stored => record = stored?.map_or(record, |stored| stored.content),
             }
         }
-        let link = Link { cluster: end.cluster_id, previous, origin, restored_ms: store.archive().times().restored_ms };
+        let restored_ms = store.observed().applied.times.restored_ms;
+        let link = Link { cluster: end.cluster_id, previous, origin, restored_ms };
         Ok(Self { ancestors: link.ancestors(&all, &record), all })
     }
 }

@@ -271,7 +271,7 @@ impl CopySource {
         }
         self.store.free_space().ensure_space_for_layer().map_err(failed)?;
         let AppliedEnd { timeline, .. } = self.store.log().applied_end();
-        let restored_ms = if self.archive.is_some() { self.store.archive().times().restored_ms } else { 0 };
+        let restored_ms = if self.archive.is_some() { self.store.observed().applied.times.restored_ms } else { 0 };
         let own_name = own_timeline(&timeline);
         let is_own = |name: &str| Source::of(name).is_own_log(own_name);
         let index = match point {

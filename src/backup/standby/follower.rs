@@ -125,14 +125,14 @@ impl<'a> Follower<'a> {
     pub(super) async fn catch_up(&mut self) -> Result<(), RestoreError> {
         let Standby { world, store, known, .. } = self.standby;
         self.refresh(VERSIONS_INTERVAL).await?;
-        let before = store.archive().command_bytes();
+        let before = store.observed().command_bytes;
         let mut stepped = Ok(true);
         while let Ok(true) = stepped {
             let position = store.standby().position().await;
             known.lock().position.clone_from(&position);
             stepped = Box::pin(self.step(position)).await;
         }
-        if store.archive().command_bytes() != before && !world.chaos.should_inject("standby: a late checkpoint") {
+        if store.observed().command_bytes != before && !world.chaos.should_inject("standby: a late checkpoint") {
             store.standby().checkpoint().await?;
         }
         let mut known = known.lock();

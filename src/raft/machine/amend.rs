@@ -22,6 +22,7 @@ impl Machine {
         self.cluster.set(applied.cluster_info());
         self.last_checkpoint = applied.clone();
         self.applied = applied;
+        self.observe(None);
         Ok(())
     }
 

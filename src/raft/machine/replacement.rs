@@ -91,9 +91,9 @@ impl Machine {
         self.observe(last.map(|last| (last, UnixTime::from_millis(self.applied.time_ms))));
         if replacement == Replacement::Repair {
             self.database.quarantine_replaced()?;
-            self.observed.lock().repairs += 1;
+            self.observed.update(|observed| observed.repairs += 1);
         } else if replacement == Replacement::Entry {
-            self.observed.lock().loaded_index = self.last_change();
+            self.observed.update(|observed| observed.loaded_index = self.last_change());
         }
         self.database.remove_replaced(replacement)
     }

@@ -24,6 +24,7 @@ impl Machine {
             for state in [&mut stored, &mut machine.applied, &mut machine.last_checkpoint] {
                 state.following.clone_from(&following);
             }
+            machine.observe(None);
             machine.database.amend_applied(&stored.encode())
         })
     }
@@ -68,7 +69,7 @@ impl Machine {
         if let Some(file) = &mut self.request_file {
             file.clear(&*self.world.disk).map_err(Fault::io("cannot remove the requests of streams"))?;
         }
-        self.observed.lock().last_command = next.last_applied;
+        self.observed.update(|observed| observed.last_command = next.last_applied);
         self.applied.captures = false;
         self.set_capture()
     }

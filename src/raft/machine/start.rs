@@ -3,15 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use super::Machine;
 use super::attempt::{Attempt, Suspect};
 use super::request_file::RequestFile;
 use crate::applied::Applied;
 use crate::attestation::Attestation;
 use crate::convert;
-use crate::observed::Observed;
+use crate::observed::{Observed, Published};
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{Origin, UnixTime, World};
 use rqlite_db::current::CurrentDatabase;
@@ -81,7 +79,7 @@ impl Machine {
             current,
             is_vacuum_unfinished: false,
             cluster,
-            observed: Arc::new(Mutex::new(observed)),
+            observed: Published::new(observed),
             attestation: Attestation::default(),
             outcomes: Arc::default(),
             request_file: None,

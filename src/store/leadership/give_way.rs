@@ -162,7 +162,7 @@ impl Progress {
         let speed = parts.raft.log.disk_speed();
         let sync_time = speed.syncs.last().max(speed.busy_for);
         let disk = Disk::of(sync_time, parts.options.timing.heartbeat_timeout);
-        let is_current = parts.observed.lock().database.is_current();
+        let is_current = parts.observed.get().database.is_current();
         let database = match parts.members.database(parts.members.id(), parts.damage.is_damaged(), !is_current) {
             // The cluster is about to require this node's SQLite.
             Database::OtherSqlite if !parts.sqlite_upgrade.is_outvoted() => Database::Current,

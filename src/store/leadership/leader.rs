@@ -90,7 +90,7 @@ async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {
     // leader also commits entries that were not committed before.
     parts.consistency.read_index(PREPARE_TIMEOUT).await?;
     parts.raft.wait_applied(parts.raft.log.last().map(|id| id.index), PREPARE_TIMEOUT).await?;
-    if !parts.observed.lock().database.is_current() {
+    if !parts.observed.get().database.is_current() {
         // A node that waits for another node's database can neither read nor write. It gives way.
         return Err(Error::LeaderNotFound);
     }
@@ -146,7 +146,7 @@ async fn abort_abandoned_load(parts: &Parts) -> Result<(), Error> {
 
 /// Stops recording changes of rows if no voter would deliver them.
 async fn stop_capturing(parts: &Parts) -> Result<(), Error> {
-    let captures = parts.observed.lock().captures;
+    let captures = parts.observed.get().applied.captures;
     if parts.recorded_changes.should_capture(captures) == Some(false) {
         let (recorded, delivered) = parts.recorded_changes.recorded_and_delivered();
         tracing::warn!(

@@ -44,7 +44,7 @@ use rqlite_db::pin::Pins;
 use rqlite_db::readers::Readers;
 use rqlite_raft::Raft;
 use rqlite_raft::machine::Machine;
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 use rqlite_raft::outcomes::Outcomes;
 use rqlite_raft::types::LogId;
 
@@ -55,7 +55,7 @@ pub(crate) struct Opened {
     pub readers: Readers,
     pub pins: Pins,
     pub past: Arc<RecentPast>,
-    pub observed: Arc<Mutex<Observed>>,
+    pub observed: Published,
     pub outcomes: Arc<Mutex<Outcomes>>,
     pub fatal: Fatal,
     /// See [`Consistency::ready_at`].
@@ -72,7 +72,7 @@ pub(crate) struct Parts {
     pub raft: Raft,
     pub machine: Lane<Machine>,
     pub readers: Readers,
-    pub observed: Arc<Mutex<Observed>>,
+    pub observed: Published,
     pub fatal: Fatal,
     pub free_space: Arc<FreeSpace>,
     pub temporaries: Arc<Temporaries>,

@@ -43,7 +43,7 @@ impl Store {
 
 impl Parts {
     async fn status(&self) -> Value {
-        let observed = self.observed.lock().clone();
+        let observed = self.observed.get().clone();
         let members = self.members.list();
         let leader = members.iter().find(|member| member.is_leader);
         let dir = self.options.data_dir.clone();
@@ -59,7 +59,7 @@ impl Parts {
             },
             "nodes": members.iter().map(node).collect::<Vec<_>>(),
             "followers": self.members.lags().into_iter().map(follower).collect::<Map<_, _>>(),
-            "cluster_id": observed.cluster_id,
+            "cluster_id": observed.applied.cluster_id,
             "level": self.format_version.current(),
             "differences": self.settings.differences(),
             "attestation": self.attester.attestation_status(),
@@ -67,10 +67,10 @@ impl Parts {
             "dir": dir.display().to_string(),
             "dir_size": dir_size,
             "dir_size_friendly": friendly(dir_size),
-            "db_applied_index": index(observed.last_change),
+            "db_applied_index": index(observed.applied.last_change),
             "db_conf": {
-                "fk_constraints": observed.foreign_keys,
-                "stream_fk_constraints": observed.stream_foreign_keys || observed.foreign_keys,
+                "fk_constraints": observed.applied.foreign_keys,
+                "stream_fk_constraints": observed.applied.stream_foreign_keys || observed.applied.foreign_keys,
             },
             "fsm_index": index(observed.last_command),
             "fsm_term": term(observed.last_command),
@@ -79,11 +79,11 @@ impl Parts {
             "strong_read_term": self.consistency.strong_read_term.load(Ordering::Relaxed),
             "no_freelist_sync": false,
             "observer": {"dropped": 0, "observed": self.metrics.store.leader_changes_observed.get()},
-            "cdc": {"enabled": observed.captures, "registered": self.options.delivers_changes},
+            "cdc": {"enabled": observed.applied.captures, "registered": self.options.delivers_changes},
             "snapshot_cas": {"owner": null},
             "snapshot_store": self.snapshots(),
             "raft": self.raft_status(&members, observed.last_command),
-            "sqlite3": self.sqlite_status(observed.foreign_keys, &observed.fingerprint).await,
+            "sqlite3": self.sqlite_status(observed.applied.foreign_keys, &observed.applied.fingerprint).await,
             "recent_past": {"from": rfc3339(self.time_travel.recent_past_time())},
             "checkpoints": {
                 "done": self.metrics.db.checkpoints.get(),

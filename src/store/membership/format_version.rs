@@ -3,22 +3,20 @@
 
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
 use super::members::Members;
 use rqlite_base::format_version::{self, OLDEST};
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 
 /// The cluster's format version, and the next one that its members support.
 pub(crate) struct FormatVersion {
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) members: Arc<Members>,
 }
 
 impl FormatVersion {
     /// Returns the cluster's format version.
     pub(crate) fn current(&self) -> u32 {
-        format_version::named(self.observed.lock().format_version)
+        format_version::named(self.observed.get().applied.format_version)
     }
 
     /// Returns [`OLDEST`] if the cluster's version is lower. That version needs no member's consent, because the

@@ -31,7 +31,7 @@ use rqlite_base::world::{World, spawn};
 use rqlite_peer::{Hello, Identity, Peers};
 use rqlite_raft::latency::Latency;
 use rqlite_raft::log::DiskSpeed;
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 use rqlite_raft::state::Follower;
 use rqlite_raft::types::{Node, NodeId};
 use rqlite_raft::{Raft, consensus};
@@ -113,7 +113,7 @@ pub struct Members {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) raft: Raft,
     pub(crate) client: rqlite_peer::Client,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) leadership: Arc<Leadership>,
     /// Held while a node joins, and during a boot until the discarded log is purged: a new member must never be sent
     /// that log (`docs/design/hazards.md#h12`).

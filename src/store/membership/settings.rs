@@ -25,7 +25,7 @@ use rqlite_base::{format_version, go};
 use rqlite_db::command::{Kind, Settings};
 use rqlite_db::current::SchemaChanges;
 use rqlite_db::readers::Readers;
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 
 /// How often a node compares itself with the others.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -78,7 +78,7 @@ pub async fn watch(store: Store) {
 /// Compares the members' flags and versions with what the cluster has agreed on.
 pub(crate) struct ClusterSettings {
     pub(crate) options: Arc<crate::Options>,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
     pub(crate) format_version: Arc<FormatVersion>,
@@ -138,15 +138,15 @@ impl ClusterSettings {
     /// Returns the cluster's setting for streams, or `None` if the cluster is new. A cluster that has just been taken
     /// over from rqlite counts as new, because rqlite has no streams.
     fn agreed_stream_foreign_keys(&self) -> Option<bool> {
-        let observed = self.observed.lock();
-        (!observed.fingerprint.is_empty()).then_some(observed.stream_foreign_keys)
+        let observed = self.observed.get();
+        (!observed.applied.fingerprint.is_empty()).then_some(observed.applied.stream_foreign_keys)
     }
 
     /// Whether streams ignore foreign keys, although this node's operator hasn't asked for that.
     fn do_streams_ignore_foreign_keys_unasked(&self) -> bool {
         self.options.stream_foreign_keys.is_none()
             && self.agreed_stream_foreign_keys() == Some(false)
-            && !self.observed.lock().foreign_keys
+            && !self.observed.get().applied.foreign_keys
     }
 
     /// Finds out whether the schema has foreign keys, if that matters and the schema has changed.
@@ -182,8 +182,8 @@ impl ClusterSettings {
     /// Whether the cluster enforces foreign keys, unless a client has switched them off; `None` if the cluster hasn't
     /// agreed on that yet, as far as this node knows.
     fn agreed_foreign_keys(&self) -> Option<bool> {
-        let observed = self.observed.lock();
-        (!observed.cluster_id.is_empty()).then_some(observed.foreign_keys_default)
+        let observed = self.observed.get();
+        (!observed.applied.cluster_id.is_empty()).then_some(observed.applied.foreign_keys_default)
     }
 
     /// Returns how this node's flags differ from those of the cluster, in a sentence for each flag.
@@ -216,7 +216,7 @@ impl ClusterSettings {
         // A node that skips entries doesn't see their effect, and would propose the same change again and again. The
         // first settings of a new cluster are proposed by `src/store/leadership/leader.rs`.
         if !self.leadership.is_leader()
-            || !self.observed.lock().database.is_current()
+            || !self.observed.get().database.is_current()
             || self.agreed_foreign_keys().is_none()
         {
             return Ok(());

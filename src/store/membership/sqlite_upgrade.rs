@@ -18,7 +18,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use super::members::{Member, Members};
@@ -33,7 +32,7 @@ use rqlite_base::format_version::OLDEST;
 use rqlite_base::world::{Event, World};
 use rqlite_db::command::{Kind, Recompute, Settings};
 use rqlite_raft::Raft;
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 
 /// How often a leader checks the versions of the others.
 const LEADER_INTERVAL: Duration = Duration::from_millis(250);
@@ -178,7 +177,7 @@ pub struct SqliteUpgrade {
     pub(crate) world: World,
     pub(crate) options: Arc<crate::Options>,
     pub(crate) raft: Raft,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
     pub(crate) proposer: Arc<Proposer>,
@@ -223,14 +222,14 @@ impl SqliteUpgrade {
         loop {
             let is_leader = self.leadership.is_leader();
             sleep(if is_leader { LEADER_INTERVAL } else { FOLLOWER_INTERVAL }).await;
-            if !self.observed.lock().database.is_current()
+            if !self.observed.get().database.is_current()
                 && self.raft.machine.call(|machine| machine.missing()).await.is_some()
             {
                 // This node was chosen to recompute the entries that no other node can apply.
                 let _ = self.raft.catch_up().await;
             }
-            stuck_since = stuck_since.filter(|_| is_leader && !self.observed.lock().database.is_current());
-            if is_leader && !self.observed.lock().database.is_current() {
+            stuck_since = stuck_since.filter(|_| is_leader && !self.observed.get().database.is_current());
+            if is_leader && !self.observed.get().database.is_current() {
                 stuck_since.get_or_insert_with(Instant::now);
             }
             let stuck = stuck_since.map(|since| self.stuck(since.elapsed()));
@@ -289,7 +288,7 @@ impl SqliteUpgrade {
 
     /// Returns the fingerprint that the end of the log requires, and whether this node has skipped entries.
     fn agreed(&self) -> (String, bool) {
-        let observed = self.observed.lock();
+        let observed = self.observed.get();
         (observed.required_fingerprint.clone(), !observed.database.is_current())
     }
 
@@ -297,11 +296,11 @@ impl SqliteUpgrade {
     fn stuck(&self, duration: Duration) -> Stuck {
         let is_damaged = self.damage.is_damaged();
         let ours = extensions(self.members.identity().fingerprint());
-        let observed = self.observed.lock();
+        let observed = self.observed.get();
         let obstacles = [
             (is_damaged, Obstacle::Damage),
             (observed.lacks_recovered_file, Obstacle::RecoveredFile),
-            (extensions(&observed.fingerprint) != ours, Obstacle::Extensions),
+            (extensions(&observed.applied.fingerprint) != ours, Obstacle::Extensions),
         ];
         Stuck { duration, obstacle: obstacles.into_iter().find_map(|(holds, obstacle)| holds.then_some(obstacle)) }
     }
@@ -310,7 +309,7 @@ impl SqliteUpgrade {
     fn others(&self) -> (Vec<MemberStatus>, Vec<MemberStatus>) {
         let others = self.members.others();
         let (voters, replicas): (Vec<Member>, Vec<Member>) = others.partition(|member| member.is_voter);
-        let chosen = self.observed.lock().chosen_instance.clone();
+        let chosen = self.observed.get().chosen_instance.clone();
         let other = |member: Member| {
             let is_chosen = !chosen.is_empty() && member.node.instance == chosen;
             let fingerprint = self.members.hello(&member.id).map(|hello| hello.fingerprint);

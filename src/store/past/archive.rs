@@ -13,7 +13,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt, stream};
-use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
@@ -38,7 +37,7 @@ use rqlite_raft::Raft;
 use rqlite_raft::applied::{Applied, Times};
 use rqlite_raft::convert::{self, log_id};
 use rqlite_raft::machine::{Machine, Pinned};
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 use rqlite_raft::runs;
 use rqlite_raft::types::proto;
 
@@ -245,7 +244,7 @@ fn release() -> String {
 pub struct Archive {
     pub(crate) options: Arc<crate::Options>,
     pub(crate) raft: Raft,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) consistency: Arc<Consistency>,
@@ -384,13 +383,13 @@ impl Archive {
 
     /// Returns the timeline that this database continues, and the index of its last archived entry.
     pub fn position(&self) -> (String, u64) {
-        let observed = self.observed.lock();
-        self.position_or(observed.timeline.clone(), observed.archived)
+        let observed = self.observed.get();
+        self.position_or(observed.applied.timeline.clone(), observed.applied.archived)
     }
 
     /// Returns the index of the last entry that has changed the database, or 0.
     pub fn last_change(&self) -> u64 {
-        self.observed.lock().last_change.map_or(0, |id| id.index)
+        self.observed.get().applied.last_change.map_or(0, |id| id.index)
     }
 
     /// Whether the settings of this node ask for an archive.
@@ -405,36 +404,12 @@ impl Archive {
 
     /// Returns a value that changes when the database is written to, or the archive advances.
     pub fn activity(&self) -> [u64; 2] {
-        [self.last_change(), self.observed.lock().archived]
+        [self.last_change(), self.observed.get().applied.archived]
     }
 
     /// See [`Descent::origin`]. This doesn't wait for the writer.
     pub fn origin(&self) -> Origin {
-        Origin::parse(&self.observed.lock().origin)
-    }
-
-    pub fn times(&self) -> Times {
-        self.observed.lock().times
-    }
-
-    /// Returns the index of the last entry that the archive is known to have.
-    pub fn archived_index(&self) -> u64 {
-        self.observed.lock().archived
-    }
-
-    /// See [`ArchiveProgress::fingerprint_since`].
-    pub fn fingerprint_since(&self) -> u64 {
-        self.observed.lock().fingerprint_since
-    }
-
-    /// See [`Descent::backup_location`].
-    pub fn backup_location(&self) -> String {
-        self.observed.lock().backup_location.clone()
-    }
-
-    /// Returns how many bytes of commands this process has applied.
-    pub fn command_bytes(&self) -> u64 {
-        self.observed.lock().command_bytes
+        Origin::parse(self.observed.get().applied.origin())
     }
 
     /// Waits until another task asks for an immediate upload.
@@ -471,7 +446,7 @@ impl Archive {
     /// the archive, so that the nodes stop keeping their logs for it.
     pub async fn set_archives(&self, archives: bool) {
         self.options.archives.store(archives, Ordering::Relaxed);
-        let has_timeline = || !self.observed.lock().timeline.is_empty();
+        let has_timeline = || !self.observed.get().applied.timeline.is_empty();
         while !archives && self.leadership.is_leader() && has_timeline() {
             let settings = Settings { timeline: Some(String::new()), ..Settings::default() };
             match self.proposer.propose(Kind::Settings(settings)).await {
@@ -539,8 +514,8 @@ impl Archive {
         let began = Instant::now();
         loop {
             let (changed, archived) = {
-                let observed = self.observed.lock();
-                (observed.last_change.map_or(0, |id| id.index), observed.archived)
+                let observed = self.observed.get();
+                (observed.applied.last_change.map_or(0, |id| id.index), observed.applied.archived)
             };
             let wanted = index.min(changed);
             if archived >= wanted {

@@ -4,8 +4,6 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-
 use crate::Error;
 use crate::membership::members::Members;
 use crate::statements::proposer::Proposer;
@@ -14,14 +12,14 @@ use rqlite_db::changes::Reader;
 use rqlite_db::command::{Kind, Settings};
 use rqlite_db::database::Paths;
 use rqlite_raft::machine::Machine;
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 
 /// The changes of rows that change data capture delivers.
 pub struct RecordedChanges {
     pub(crate) paths: Paths,
     pub(crate) options: Arc<crate::Options>,
     pub(crate) machine: Lane<Machine>,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) members: Arc<Members>,
     pub(crate) proposer: Arc<Proposer>,
 }
@@ -42,7 +40,7 @@ impl RecordedChanges {
 
     /// Tells all nodes that all changes before the change `number` have been delivered.
     pub async fn set_delivered(&self, number: u64) -> Result<(), Error> {
-        if !self.observed.lock().database.is_current() {
+        if !self.observed.get().database.is_current() {
             // A node that waits for another node's database would skip the entry.
             return Err(Error::LeaderNotFound);
         }
@@ -52,10 +50,10 @@ impl RecordedChanges {
 
     /// Returns how many changes the cluster has recorded so far, and how many of them are delivered.
     pub fn recorded_and_delivered(&self) -> (u64, u64) {
-        let observed = self.observed.lock();
+        let observed = self.observed.get();
         // A node that has abandoned its database records no more changes, but still learns how many the other nodes
         // have delivered. `delivered` can thus exceed `changes`.
-        (observed.changes.max(observed.delivered), observed.delivered)
+        (observed.applied.changes.max(observed.applied.delivered), observed.applied.delivered)
     }
 
     /// Returns the directory of the recorded changes.

@@ -10,9 +10,8 @@ use rqlite_base::world::UnixTime;
 use rqlite_db::command::writes;
 use rqlite_db::past::RecentPast;
 use rqlite_raft::Raft;
-use rqlite_raft::activity::Activity;
 use rqlite_raft::archive::Archived;
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 use rqlite_raft::outcomes::Outcomes;
 
 pub use rqlite_raft::outcomes::Outcome;
@@ -35,7 +34,7 @@ pub struct AppliedEnd {
 pub struct AppliedLog {
     pub(crate) raft: Raft,
     pub(crate) past: Arc<RecentPast>,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) outcomes: Arc<Mutex<Outcomes>>,
     pub(crate) members: Arc<Members>,
 }
@@ -43,19 +42,14 @@ pub struct AppliedLog {
 impl AppliedLog {
     /// Returns the end of what this node has applied. Never waits for the writer.
     pub fn applied_end(&self) -> AppliedEnd {
-        let observed = self.observed.lock();
+        let observed = self.observed.get();
         let next = observed.last_command.map_or(0, |id| id.index + 1);
         AppliedEnd {
-            cluster_id: observed.cluster_id.clone(),
-            timeline: observed.timeline.clone(),
+            cluster_id: observed.applied.cluster_id.clone(),
+            timeline: observed.applied.timeline.clone(),
             next,
             time: observed.proposed_at,
         }
-    }
-
-    /// Returns how many rows the cluster's writes have changed when.
-    pub fn activity(&self) -> Activity {
-        self.observed.lock().activity.clone()
     }
 
     /// Returns the last entries before the index `end`, up to [`READ_BYTES_MAX`] bytes, in the archive's format and in

@@ -20,7 +20,7 @@ use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{Event, World};
 use rqlite_db::command::{Barrier, Kind};
 use rqlite_raft::Raft;
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 use rqlite_raft::state::Role;
 use rqlite_raft::types::LogId;
 
@@ -96,7 +96,7 @@ pub struct Consistency {
     pub(crate) world: World,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) raft: Raft,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) proposer: Arc<Proposer>,
@@ -127,7 +127,7 @@ impl Consistency {
             && self.standby.borrow().is_none_or(|reads| reads.are_allowed)
             && !self.awaits_settings()
             && !self.awaits_backup()
-            && self.observed.lock().database.may_serve_reads()
+            && self.observed.get().database.may_serve_reads()
     }
 
     /// Whether this node follows the log archive of another cluster, and belongs to none.
@@ -144,8 +144,9 @@ impl Consistency {
     /// raise the format version of old data.
     fn awaits_settings(&self) -> bool {
         let (is_new, is_old) = {
-            let observed = self.observed.lock();
-            (observed.cluster_id.is_empty(), observed.format_version < OLDEST && observed.database.is_current())
+            let observed = self.observed.get();
+            let applied = &observed.applied;
+            (applied.cluster_id.is_empty(), applied.format_version < OLDEST && observed.database.is_current())
         };
         // A damaged database or a full disk prevents the raise. Reads go on then, so that the data can be saved.
         (is_new || is_old && !self.free_space.is_full()) && self.leadership.is_leader()
@@ -169,7 +170,7 @@ impl Consistency {
         if self.awaits_backup() {
             return Some(self.recovery.lock().clone());
         }
-        (self.observed.lock().times.restored_ms > 0).then(|| "waiting for the leader's database".into())
+        (self.observed.get().applied.times.restored_ms > 0).then(|| "waiting for the leader's database".into())
     }
 
     /// Does the same for a follower that hasn't asked its leader yet, and has to go by its own flags.
@@ -229,7 +230,7 @@ impl Consistency {
 
     /// Fails if the database lacks entries that Raft counts as applied, because this node had to skip them.
     fn check_has_writes(&self) -> Result<(), Error> {
-        if self.observed.lock().database.may_serve_reads() { Ok(()) } else { Err(Error::LeaderNotFound) }
+        if self.observed.get().database.may_serve_reads() { Ok(()) } else { Err(Error::LeaderNotFound) }
     }
 
     /// Returns the index up to which a node must have applied the log to have everything that was acknowledged before
@@ -237,7 +238,7 @@ impl Consistency {
     /// after it is applied.
     pub fn acknowledged_index(&self) -> u64 {
         // The client is told that an entry is applied before Raft is, so Raft's applied index alone could be too low.
-        let applied = self.observed.lock().last_command;
+        let applied = self.observed.get().last_command;
         let state = self.raft.state();
         let is_prepared = state.role() == Role::Leader && self.leadership.lease.was_granted(state.term());
         let last = if is_prepared { applied.max(state.applied()) } else { state.local_committed() };
@@ -325,7 +326,7 @@ impl Consistency {
         // Check the last entry of the log too, not only the last applied change. Readers can see the first statements
         // of an entry before the node records that the entry is applied.
         if let ReadBasis::Quorum(term) | ReadBasis::Entry { term, .. } = basis
-            && is_too_new(self.raft.log.last().max(self.observed.lock().last_change), term)
+            && is_too_new(self.raft.log.last().max(self.observed.get().applied.last_change), term)
         {
             return Err(Error::LeaderNotFound);
         }
@@ -341,7 +342,7 @@ impl Consistency {
 
     /// Whether anything was ever written to the database.
     pub fn was_written(&self) -> bool {
-        self.observed.lock().last_change.is_some()
+        self.observed.get().applied.last_change.is_some()
     }
 
     /// Waits until everything up to `index` is applied here. Returns false if that takes longer than `timeout`.

@@ -5,8 +5,6 @@ mod vacuum;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
-
 use self::vacuum::Vacuums;
 use super::backlog::Shape;
 use super::consistency::Consistency;
@@ -23,7 +21,7 @@ use rqlite_db::execute::Executed;
 use rqlite_db::pragmas::sets_what_always_holds;
 use rqlite_db::value::StatementResult;
 use rqlite_raft::machine::{Machine, Response};
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 
 impl Store {
     /// Runs the statements of a request on every node. Returns their results and the index of their entry.
@@ -44,7 +42,7 @@ impl Store {
 
     /// Whether this node leads, and a VACUUM has stopped before its last part.
     pub fn has_unfinished_vacuum(&self) -> bool {
-        let is_unfinished = self.parts.observed.lock().is_vacuum_unfinished;
+        let is_unfinished = self.parts.observed.get().is_vacuum_unfinished;
         is_unfinished && !self.parts.executor.vacuums.is_running() && self.is_leader()
     }
 }
@@ -54,7 +52,7 @@ pub(crate) struct Executor {
     pub(crate) world: World,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) machine: Lane<Machine>,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) consistency: Arc<Consistency>,

@@ -55,9 +55,10 @@ impl Consistency {
             let state = self.raft.state();
             state.applied() < state.cluster_committed()
         };
-        let observed = self.observed.lock().clone();
-        let proposed_at = observed.proposed_at;
-        let applied_at = observed.applied_at;
+        let (proposed_at, applied_at) = {
+            let observed = self.observed.get();
+            (observed.proposed_at, observed.applied_at)
+        };
         Age {
             silent: self.leadership.confirmed_ago().or_else(|| self.leadership.last_contact()),
             is_behind,

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::backlog::{Admission, Backlog, Load, Shape};
@@ -22,7 +21,7 @@ use rqlite_db::budget::{STATEMENT_STEPS, STEPS_PER_MS};
 use rqlite_db::command::{Author, Command, Kind, Limits, StreamState};
 use rqlite_raft::Raft;
 use rqlite_raft::consensus::Proposed;
-use rqlite_raft::observed::{DatabaseCondition, Observed};
+use rqlite_raft::observed::{DatabaseCondition, Published};
 use rqlite_raft::state::Role;
 use rqlite_raft::types::{NodeId, Payload};
 
@@ -41,7 +40,7 @@ pub(crate) struct Proposer {
     pub(crate) options: Arc<crate::Options>,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) raft: Raft,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
@@ -168,7 +167,7 @@ impl Proposer {
     async fn is_prepared(&self) -> bool {
         let began = Instant::now();
         loop {
-            let captures = self.observed.lock().captures;
+            let captures = self.observed.get().applied.captures;
             if self.applies_all_entries() && self.has_writable_format() && (captures || !self.options.delivers_changes)
             {
                 return true;
@@ -183,21 +182,21 @@ impl Proposer {
     /// Whether the cluster's format version is one that this program writes. That of a new cluster, and of the data of
     /// an old release, is lower until the first leader has raised it.
     pub(crate) fn has_writable_format(&self) -> bool {
-        self.observed.lock().format_version >= OLDEST
+        self.observed.get().applied.format_version >= OLDEST
     }
 
     /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has skipped no entry.
     pub(crate) fn applies_all_entries(&self) -> bool {
-        let observed = self.observed.lock();
-        observed.fingerprint == self.members.identity().fingerprint() && observed.database.is_current()
+        let observed = self.observed.get();
+        observed.applied.fingerprint == self.members.identity().fingerprint() && observed.database.is_current()
     }
 
     /// Whether this node skips entries only because it has abandoned its corrupt database.
     pub(crate) fn has_only_abandoned(&self) -> bool {
-        let observed = self.observed.lock();
+        let observed = self.observed.get();
         let ours = self.members.identity().fingerprint();
         matches!(observed.database, DatabaseCondition::Abandoned { .. })
-            && observed.fingerprint == ours
+            && observed.applied.fingerprint == ours
             && observed.required_fingerprint == ours
     }
 
@@ -284,6 +283,6 @@ impl Proposer {
     /// Returns how much memory each statement of a new entry may hold. 0 stands for a fixed limit, until the
     /// voters have agreed on one.
     pub(crate) fn statement_bytes(&self) -> u64 {
-        self.observed.lock().statement_bytes
+        self.observed.get().applied.statement_bytes
     }
 }

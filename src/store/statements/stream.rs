@@ -20,7 +20,7 @@ impl Store {
     /// Whether the cluster enforces foreign keys in requests that don't come from a stream.
     pub async fn has_foreign_keys(&self) -> Result<bool, Error> {
         self.parts.consistency.wait_until_readable(ConsistencyLevel::None, READ_TIMEOUT).await?;
-        Ok(self.parts.observed.lock().foreign_keys)
+        Ok(self.parts.observed.get().applied.foreign_keys)
     }
 
     /// Whether a new stream enforces foreign keys.

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use prost::Message;
 use sha2::{Digest, Sha256};
 
@@ -27,7 +26,7 @@ use rqlite_db::readers::Readers;
 use rqlite_db::session::{AbortReason, Description, Session, SessionOptions, Start, StepResponse, Stepped};
 use rqlite_db::stream_settings::BUSY_TIMEOUT;
 use rqlite_raft::machine::Response;
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 
 /// How long a new transaction waits until this node is allowed to answer reads.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -115,7 +114,7 @@ fn mark(seed: &[u8]) -> u64 {
 pub struct Transactions {
     pub(crate) world: World,
     pub(crate) readers: Readers,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) proposer: Arc<Proposer>,
@@ -215,7 +214,7 @@ impl Transactions {
 
     /// Returns the index of the last entry that has changed the database, and whose changes readers can see.
     fn last_change(&self) -> u64 {
-        self.observed.lock().last_change.map_or(0, |id| id.index)
+        self.observed.get().applied.last_change.map_or(0, |id| id.index)
     }
 
     /// Writes a transaction that began in `term` to the log.

@@ -16,7 +16,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::try_join;
 use futures::{Stream, StreamExt, TryFutureExt};
-use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -45,7 +44,7 @@ use rqlite_raft::consensus::Proposed;
 use rqlite_raft::load::Spool;
 use rqlite_raft::log::CHUNK_BYTES;
 use rqlite_raft::machine::{Refusal, Response};
-use rqlite_raft::observed::{DatabaseCondition, Observed};
+use rqlite_raft::observed::{DatabaseCondition, Published};
 use rqlite_raft::types::Payload;
 
 pub use restore::{Attempt, Provenance};
@@ -103,7 +102,7 @@ pub struct Loads {
     pub(crate) world: World,
     pub(crate) raft: Raft,
     pub(crate) readers: Readers,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) fatal: Fatal,
     pub(crate) temporaries: Arc<Temporaries>,
     pub(crate) leadership: Arc<Leadership>,
@@ -245,8 +244,8 @@ impl Loads {
 
     /// If this node has abandoned its database, returns the number of the next change that it would capture.
     fn next_change_if_abandoned(&self) -> Option<u64> {
-        let observed = self.observed.lock();
-        matches!(observed.database, DatabaseCondition::Abandoned { .. }).then_some(observed.changes)
+        let observed = self.observed.get();
+        matches!(observed.database, DatabaseCondition::Abandoned { .. }).then_some(observed.applied.changes)
     }
 
     /// Sends a file to the nodes, and returns the id of the load once a majority has the file. The caller has to commit

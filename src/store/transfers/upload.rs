@@ -12,7 +12,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt};
-use parking_lot::Mutex;
 use sha2::{Digest, Sha256};
 use tokio::sync::oneshot;
 
@@ -31,7 +30,7 @@ use rqlite_db::execute::Executed;
 use rqlite_db::load_text::{self, Context};
 use rqlite_db::temporary::TemporaryFile;
 use rqlite_raft::machine::Machine;
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 
 /// Size of a chunk in the log, in bytes.
 pub(crate) const CHUNK_SIZE: usize = 512 << 10;
@@ -99,7 +98,7 @@ struct UploadWriter {
 pub struct Uploads {
     pub(crate) world: World,
     pub(crate) machine: Lane<Machine>,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) fatal: Fatal,
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) temporaries: Arc<Temporaries>,

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -32,7 +31,7 @@ use rqlite_raft::Raft;
 use rqlite_raft::attestation::{Attestation, Digest, Findings, IndexedDigest};
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::machine::Response;
-use rqlite_raft::observed::{DatabaseCondition, Observed};
+use rqlite_raft::observed::{DatabaseCondition, Published};
 use rqlite_raft::reports::Report;
 
 /// How often the leader compares the nodes.
@@ -121,7 +120,7 @@ pub struct Attester {
     pub(crate) world: World,
     pub(crate) options: Arc<crate::Options>,
     pub(crate) raft: Raft,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
     pub(crate) proposer: Arc<Proposer>,
@@ -153,7 +152,7 @@ impl Attester {
 
     /// Whether this node's data differs from that of most voters, and is being replaced.
     pub fn is_distrusted(&self) -> bool {
-        self.observed.lock().database == DatabaseCondition::Distrusted
+        self.observed.get().database == DatabaseCondition::Distrusted
     }
 
     /// Compares the whole content of all nodes' databases, which also verifies all their page checksums. Must be called
@@ -262,7 +261,7 @@ impl Attester {
         let Findings { wanted, undecided_since, .. } = self.attestation().findings();
         // A load gives all nodes the same file, but their digests still differ because of what came before it. In that
         // case no majority is needed: the other nodes take over this node's database and digest.
-        let was_loaded = (1..self.observed.lock().loaded_index).contains(&undecided_since);
+        let was_loaded = (1..self.observed.get().loaded_index).contains(&undecided_since);
         let (different, is_decided) = match verdict {
             Verdict::Pending => return Ok(()),
             Verdict::Equal => (&Vec::new(), true),
@@ -296,7 +295,7 @@ impl Attester {
                 self.leadership.wait_for_leadership().await;
                 continue;
             }
-            if !self.observed.lock().database.is_current() {
+            if !self.observed.get().database.is_current() {
                 continue;
             }
             let attestation = self.attestation();

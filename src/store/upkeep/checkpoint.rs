@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use parking_lot::Mutex;
 use tokio::time::{Instant, timeout};
 
 use super::free_space::FreeSpace;
@@ -26,7 +25,7 @@ use rqlite_base::world::{Event, Lane, World, spawn};
 use rqlite_db::database::Fault;
 
 use rqlite_raft::machine::{Checkpoint, Progress, Step};
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 use rqlite_raft::{self as raft, Raft};
 
 /// SQLite's default page size. Used to convert a number of WAL frames to bytes.
@@ -101,7 +100,7 @@ pub struct Checkpointer {
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) raft: Raft,
 
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) fatal: Fatal,
     pub(crate) free_space: Arc<FreeSpace>,
     pub(crate) consistency: Arc<Consistency>,

@@ -30,7 +30,7 @@ use rqlite_db::damage::{Damage as Evidence, DamageReport};
 use rqlite_db::database::Paths;
 use rqlite_db::readers::Readers;
 use rqlite_raft::Raft;
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 pub use scrubber::ScrubStatus;
 
 /// How often a corrupt node checks for a healthy node, and how often a waiting request checks for the next leader.
@@ -69,7 +69,7 @@ pub struct Damage {
     pub(crate) options: Arc<crate::Options>,
     pub(crate) raft: Raft,
     pub(crate) readers: Readers,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
     pub(crate) fatal: Fatal,
@@ -102,7 +102,7 @@ impl Damage {
     /// Returns how often this process has replaced its database with that of another node, because it was damaged or
     /// wrong.
     pub fn repairs(&self) -> u64 {
-        self.observed.lock().repairs
+        self.observed.get().repairs
     }
 
     /// Whether another node may have a healthy database with which to repair this node. A node that hasn't answered

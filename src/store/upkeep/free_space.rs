@@ -13,7 +13,7 @@ use rqlite_base::world::disk::{FREE_MIN, shortage};
 use rqlite_base::world::{Event, World};
 use rqlite_db::database::Paths;
 use rqlite_db::past::RecentPast;
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 
 /// How long a measurement is used, unless [`STEP_BYTES`] bytes are written meanwhile.
 const MAX_AGE: Duration = Duration::from_secs(1);
@@ -30,7 +30,7 @@ const GROWTH_MIN: u64 = 24 << 20;
 pub struct FreeSpace {
     world: World,
     paths: Paths,
-    observed: Arc<Mutex<Observed>>,
+    observed: Published,
     past: Arc<RecentPast>,
     last: Mutex<Option<Cached>>,
     /// Whether a write has failed for lack of space, so that nothing can be written before the next start.
@@ -73,7 +73,7 @@ struct FileSizes {
 
 impl FreeSpace {
     /// Measures the disk of the data directory behind `paths`.
-    pub(crate) fn new(world: &World, paths: &Paths, observed: Arc<Mutex<Observed>>, past: Arc<RecentPast>) -> Self {
+    pub(crate) fn new(world: &World, paths: &Paths, observed: Published, past: Arc<RecentPast>) -> Self {
         Self {
             world: world.clone(),
             paths: paths.clone(),
@@ -158,7 +158,7 @@ impl FreeSpace {
     fn measurement(&self) -> Option<Measurement> {
         let mut last = self.last.lock();
         let (database, written) = {
-            let observed = self.observed.lock();
+            let observed = self.observed.get();
             (observed.database_bytes, observed.written)
         };
         if let Some(cached) = *last
@@ -208,7 +208,7 @@ impl FreeSpace {
 
     /// Returns the bytes of the database.
     pub fn database_bytes(&self) -> u64 {
-        self.observed.lock().database_bytes
+        self.observed.get().database_bytes
     }
 
     /// Whether the disk is so full that copies of the database should be removed from it.

@@ -26,7 +26,7 @@ pub(super) struct RecoveryCheck(pub Store);
 
 impl Worker for RecoveryCheck {
     fn interval(&self, duty: Duty) -> Option<Duration> {
-        if self.0.archive().times().restored_ms == 0 {
+        if self.0.observed().applied.times.restored_ms == 0 {
             return None;
         }
         let DutyRecord { ran_ms, took_ns, error, findings, .. } = self.0.schedule().last(duty);

@@ -23,7 +23,7 @@ use crate::statements::proposer::Proposer;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{UnixTime, World};
 use rqlite_db::command::{DutyRecord, Kind, Saved, Settings};
-use rqlite_raft::observed::Observed;
+use rqlite_raft::observed::Published;
 use rule::Facts;
 
 pub use rule::{Duty, FINDINGS_MAX, Outcome, Progress};
@@ -45,7 +45,7 @@ pub trait Worker: Send + Sync {
 
 pub struct Schedule {
     pub(crate) world: World,
-    pub(crate) observed: Arc<Mutex<Observed>>,
+    pub(crate) observed: Published,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) offers: Mutex<BTreeMap<Duty, Offered>>,
@@ -95,7 +95,8 @@ impl Schedule {
     pub fn last(&self, duty: Duty) -> DutyRecord {
         let scope = self.offers.lock().get(&duty).map(|offered| offered.scope.clone()).unwrap_or_default();
         let pending = self.pending.lock().get(&duty).cloned();
-        let replicated = || self.observed.lock().duties.iter().find(|record| record.duty == duty.name()).cloned();
+        let replicated =
+            || self.observed.get().applied.duties.iter().find(|record| record.duty == duty.name()).cloned();
         match pending.or_else(replicated) {
             Some(record) if record.scope == scope => record,
             _ => DutyRecord { duty: duty.name().into(), scope, ..DutyRecord::default() },
@@ -139,7 +140,7 @@ impl Schedule {
             });
             (duty.clone(), facts)
         };
-        json!(self.observed.lock().duties.iter().map(describe).collect::<BTreeMap<_, _>>())
+        json!(self.observed.get().applied.duties.iter().map(describe).collect::<BTreeMap<_, _>>())
     }
 
     fn offered(&self, is_wanted: impl Fn(&Offered) -> bool) -> Vec<Duty> {
@@ -149,7 +150,7 @@ impl Schedule {
     fn facts(&self, duty: Duty) -> Option<Facts> {
         let Offered { worker, since, .. } = self.offers.lock().get(&duty)?.clone();
         let interval = worker.interval(duty)?;
-        let began_ms = match self.observed.lock().times.scheduled_ms {
+        let began_ms = match self.observed.get().applied.times.scheduled_ms {
             // The cluster began with a takeover, or hasn't applied its first settings yet.
             0 => self.world.clock.now().as_millis().saturating_sub(since.elapsed().as_millis() as u64),
             began_ms => began_ms,

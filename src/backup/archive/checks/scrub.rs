@@ -20,7 +20,7 @@ impl Archiver {
     /// Reads the objects that have become due since the time `position`.
     pub(crate) async fn scrub(&self, watch: &SharedWatch, position: u64) -> Result<Progress, Error> {
         let now_ms = self.world.clock.now().as_millis();
-        let from = if position == 0 { self.store.archive().times().scheduled_ms } else { position };
+        let from = if position == 0 { self.store.observed().applied.times.scheduled_ms } else { position };
         let (objects, position) = due(watch.lock().await.soundness.objects(), from, now_ms, BYTES_READ_MAX);
         let bucket = self.background_bucket()?;
         let mut suspects = Vec::new();

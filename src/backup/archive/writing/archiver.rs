@@ -469,7 +469,7 @@ impl Archiver {
     }
 
     pub(crate) fn work(&self) -> Work {
-        Work { seconds: self.metrics.times.apply.times.sum(), command_bytes: self.store.archive().command_bytes() }
+        Work { seconds: self.metrics.times.apply.times.sum(), command_bytes: self.store.observed().command_bytes }
     }
 
     /// Returns the Unix times of the first and the last recovery point, and the time up to which `-prove` has verified
@@ -539,8 +539,9 @@ impl Job for Archiver {
 
     /// Completes when a segment is full, or a client waits for the archive.
     async fn wanted(&self) {
-        let before = self.store.archive().command_bytes();
-        while self.store.archive().command_bytes() - before < SEGMENT_BYTES as u64
+        let command_bytes = || self.store.observed().command_bytes;
+        let before = command_bytes();
+        while command_bytes() - before < SEGMENT_BYTES as u64
             && timeout(SIZE_POLL_INTERVAL, self.store.archive().archive_wanted()).await.is_err()
         {}
     }

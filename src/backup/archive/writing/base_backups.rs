@@ -251,7 +251,7 @@ impl Archiver {
         // of this disk has continued the timeline, this upload fails, because the segment's name is taken.
         let behind = self.end_segment(at).await?;
         // A switch of SQLite ends the timeline, also if it lies between the base backup and the entry `behind`.
-        if self.store.archive().fingerprint_since() > at.base.index {
+        if self.store.observed().applied.fingerprint_since > at.base.index {
             return Ok(false);
         }
         self.upload_log(bucket, at, behind, None).await?;

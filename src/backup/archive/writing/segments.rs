@@ -88,7 +88,7 @@ impl Archiver {
             end = self.end_segment(at).await?;
         }
         // A switch of SQLite ends the timeline.
-        let switch = archive.fingerprint_since();
+        let switch = self.store.observed().applied.fingerprint_since;
         Ok(if switch >= at.next { end.min(switch) } else { end })
     }
 

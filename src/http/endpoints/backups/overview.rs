@@ -48,8 +48,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Wanted>) -> Result
         Some(backups) => read_store(backups).await,
         None => Default::default(),
     };
-    let activity = store.log().activity();
-    let restored_ms = store.archive().times().restored_ms;
+    let activity = store.observed().applied.activity.clone();
+    let restored_ms = store.observed().applied.times.restored_ms;
     let recoveries =
         overview.recoveries.iter().map(|time| time.as_millis()).chain((restored_ms > 0).then_some(restored_ms));
     let loads = activity.loads_ms().iter().map(|ms| (*ms, "load"));

@@ -55,7 +55,7 @@ impl Members {
 
     /// Returns what the database of the node `id`, which may be this one, is good for.
     pub(crate) fn database(&self, id: &str, is_damaged: bool, is_waiting: bool) -> Database {
-        let required = self.observed.lock().required_fingerprint.clone();
+        let required = self.observed.get().required_fingerprint.clone();
         match self.introduction(id) {
             _ if is_damaged => Database::Damaged,
             _ if is_waiting => Database::Waiting,

@@ -74,7 +74,7 @@ impl Members {
         // Only new members must have the cluster's fingerprint. An existing member may have been restarted with another
         // version, which `SqliteUpgrade` handles.
         let is_member = |member: &Member| member.id == joiner.id && !is_other(&member.node.instance, &joiner.instance);
-        let ours = self.observed.lock().required_fingerprint.clone();
+        let ours = self.observed.get().required_fingerprint.clone();
         if joiner.fingerprint != ours && !members.iter().any(is_member) {
             return Err(Error::OtherFingerprint { ours, theirs: joiner.fingerprint.clone() });
         }

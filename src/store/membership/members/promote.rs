@@ -54,7 +54,7 @@ pub fn promote(store: Store) -> BoxFuture<'static, ()> {
             }
             // Promote no node until the backup is restored. A node that has joined knows nothing of `-auto-restore`: if
             // it became the leader, it would accept writes instead of restoring the backup.
-            let booted = store.parts.observed.lock().booted_index;
+            let booted = store.parts.observed.get().applied.discarded_by_boot.map_or(0, |id| id.index);
             let Some(id) = members.next_voter(booted).filter(|_| !store.consistency().awaits_backup()) else {
                 continue;
             };

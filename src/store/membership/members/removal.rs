@@ -75,7 +75,7 @@ impl Members {
 
     fn holding(&self, id: &str) -> Holding {
         let (is_current, required) = {
-            let observed = self.observed.lock();
+            let observed = self.observed.get();
             (observed.database.is_current(), observed.required_fingerprint.clone())
         };
         let is_waiting =

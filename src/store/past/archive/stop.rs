@@ -77,7 +77,7 @@ impl Archive {
 
     /// Returns the last entry that has changed the database.
     pub fn last_change_id(&self) -> EntryId {
-        entry_id(self.observed.lock().last_change)
+        entry_id(self.observed.get().applied.last_change)
     }
 
     /// Returns what the archive lacks of the log up to the entry `sealed`.

@@ -112,7 +112,7 @@ impl Executor {
 
     fn timed_out(&self) -> (Executed, u64) {
         let results = vec![StatementResult::Error("execute timeout".into())];
-        let last = self.observed.lock().last_command;
+        let last = self.observed.get().last_command;
         (Executed { results, ..Executed::default() }, last.map_or(0, |last| last.index))
     }
 

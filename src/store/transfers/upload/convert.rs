@@ -50,7 +50,7 @@ impl Uploads {
             bytes => dump::LENGTH_MAX.min(bytes as usize / 2),
         };
         let length_max = length_max.min((self.world.host.memory_left() / STATEMENT_COPIES) as usize);
-        let has_foreign_keys = self.observed.lock().foreign_keys;
+        let has_foreign_keys = self.observed.get().applied.foreign_keys;
         let options = Options {
             length_max,
             preparing_max: self.proposer.preparing_bytes(),

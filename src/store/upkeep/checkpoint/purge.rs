@@ -96,9 +96,10 @@ impl Checkpointer {
             nodes.push(matched.unwrap_or(0));
         }
         let archived = {
-            let observed = self.observed.lock();
-            let needed = observed.archived.min(observed.unarchived_load.unwrap_or(u64::MAX));
-            (!observed.timeline.is_empty()).then_some(needed)
+            let observed = self.observed.get();
+            let oldest_load = observed.applied.unarchived_loads.first().map_or(u64::MAX, |load| load.load_id);
+            let needed = observed.applied.archived.min(oldest_load);
+            (!observed.applied.timeline.is_empty()).then_some(needed)
         };
         Retention {
             checkpoint,

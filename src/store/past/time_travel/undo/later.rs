@@ -91,7 +91,7 @@ impl Undo {
                 lane: lane.clone(),
                 last_own: own.map_or(0, |own| own.last.index),
                 selection: step.selection.clone(),
-                reverted: self.log.observed.lock().undos.reverted(next.timeline.as_deref()),
+                reverted: self.log.observed.get().applied.undos.reverted(next.timeline.as_deref()),
                 first_number: later.replays << INDEX_BITS,
             };
             later.replays += 1;

@@ -75,7 +75,7 @@ impl Undo {
             room: self.executor.free_space.bytes().unwrap_or(u64::MAX) / SCRATCH_PART,
             deletions: self.deletions(step),
         };
-        let earlier = step.undone.as_ref().and_then(|it| self.log.observed.lock().undos.of(it).cloned());
+        let earlier = step.undone.as_ref().and_then(|it| self.log.observed.get().applied.undos.of(it).cloned());
         let stop = StopGuard::default();
         let handle = stop.handle();
         let mut settler = Settler { lane: Lane::background(&*lanes, "compare", None), watches: false, _stop: stop };
