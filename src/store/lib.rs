@@ -170,7 +170,7 @@ impl Store {
     /// Returns the state as of the last applied entry, without waiting for the writer. Drop it before the next call of
     /// the store: see [`Published::get`](rqlite_raft::observed::Published::get).
     pub fn observed(&self) -> watch::Ref<'_, Observed> {
-        self.parts.observed.get()
+        self.parts.core.observed.get()
     }
 
     /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has skipped no entry.
@@ -191,17 +191,17 @@ impl Store {
     /// Returns the service that answers the Raft requests of other nodes.
     pub fn raft_service(&self) -> RaftService {
         let receiver = Receiver {
-            world: self.parts.world.clone(),
-            paths: self.parts.paths.clone(),
-            raft: self.parts.raft.clone(),
+            world: self.parts.core.world.clone(),
+            paths: self.parts.core.paths.clone(),
+            raft: self.parts.core.raft.clone(),
             permit: tokio::sync::Semaphore::new(1),
         };
-        let free_space = self.parts.free_space.clone();
+        let free_space = self.parts.core.free_space.clone();
         let room = Arc::new(move || free_space.writable_bytes());
-        let on_fatal = self.parts.fatal.callback();
-        let observed = self.parts.observed.clone();
+        let on_fatal = self.parts.core.fatal.callback();
+        let observed = self.parts.core.observed.clone();
         RaftService {
-            raft: self.parts.raft.clone(),
+            raft: self.parts.core.raft.clone(),
             receiver,
             free_bytes: room,
             observed,
@@ -214,12 +214,12 @@ impl Store {
 
     /// Returns a random number.
     pub fn random(&self) -> u64 {
-        self.parts.world.entropy.next_u64()
+        self.parts.core.world.entropy.next_u64()
     }
 
     /// Returns a new path in `tmp/`. `kind` is one of the names in `src/db/files/temporary.rs`.
     pub fn temporary(&self, kind: &str) -> PathBuf {
-        self.parts.temporaries.path(kind)
+        self.parts.core.temporaries.path(kind)
     }
 }
 

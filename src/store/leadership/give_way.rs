@@ -36,19 +36,20 @@ const STALL_REPORTED: u32 = 10 * CHECKS;
 /// Watches this node in each term in which it leads. Returns when Raft stops.
 pub async fn watch(store: Store) {
     let parts = &*store.parts;
-    let mut changes = parts.raft.watch_role();
+    let mut changes = parts.core.raft.watch_role();
     let mut watched = None;
     loop {
         match changes.led_term().filter(|term| watched != Some(*term)) {
             Some(term) => {
                 watched = Some(term);
                 watch_term(parts, || changes.led_term() == Some(term)).await;
-                parts.raft.network.reports.set_leaders_trouble(None);
+                parts.core.raft.network.reports.set_leaders_trouble(None);
                 // A leader that has given up keeps its role until the next election. If a quorum answers it meanwhile,
                 // it counts as the leader again, and later requests must wait for its successor.
                 while changes.led_term() == Some(term) {
                     parts.leadership.note_quorum();
-                    if timeout(parts.options.timing.heartbeat_timeout / CHECKS, changes.next()).await == Ok(false) {
+                    if timeout(parts.core.options.timing.heartbeat_timeout / CHECKS, changes.next()).await == Ok(false)
+                    {
                         return;
                     }
                 }
@@ -88,7 +89,7 @@ async fn watch_term(parts: &Parts, leads: impl Fn() -> bool) {
             pause = RETRY_PAUSE;
         }
         // Requests wait for the successor of a damaged leader, so damage ends this wait.
-        let _ = timeout(parts.options.timing.heartbeat_timeout / CHECKS, parts.damage.wait_for_change()).await;
+        let _ = timeout(parts.core.options.timing.heartbeat_timeout / CHECKS, parts.damage.wait_for_change()).await;
     }
 }
 
@@ -116,9 +117,9 @@ impl Progress {
     /// Returns why the leader doesn't get its work done, and lets the followers know.
     fn check(&mut self, parts: &Parts) -> Option<Shortfall> {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
-        let last = index(parts.raft.log.last());
+        let last = index(parts.core.raft.log.last());
         let now = {
-            let state = parts.raft.state();
+            let state = parts.core.raft.state();
             Indexes { last, committed: index(state.cluster_committed()), applied: index(state.applied()) }
         };
         let has_applied = self.checks.back().is_none_or(|previous| previous.applied < now.applied);
@@ -131,7 +132,7 @@ impl Progress {
         let refuses = matches!(shortfall, Some(Shortfall::Database(_) | Shortfall::Space));
         let waits = now.applied < now.last
             || shortfall == Some(Shortfall::Unreachable)
-            || parts.proposer.write_lock.is_awaited(parts.options.timing.heartbeat_timeout);
+            || parts.proposer.write_lock.is_awaited(parts.core.options.timing.heartbeat_timeout);
         self.stalled = if refuses || waits && !has_applied { self.stalled + 1 } else { 0 };
         // Slow links delay writes but don't stop them, so they explain no stall.
         let obstacle = shortfall.filter(|it| !matches!(it, Shortfall::SlowLinks(_)));
@@ -141,10 +142,10 @@ impl Progress {
                 Some(obstacle) => obstacle.text(),
                 None => "waits for the holder of the write lock",
             };
-            format!("the leader, node {}, {why}", parts.options.node_id)
+            format!("the leader, node {}, {why}", parts.core.options.node_id)
         });
         let trouble = (obstacle.is_some() || stall.is_some()).then(|| Trouble { stall: stall.unwrap_or_default() });
-        parts.raft.network.reports.set_leaders_trouble(trouble);
+        parts.core.raft.network.reports.set_leaders_trouble(trouble);
         shortfall
     }
 
@@ -152,17 +153,17 @@ impl Progress {
     /// can take long although no entry waits.
     fn is_writer_late(&mut self, parts: &Parts) -> bool {
         self.empty_job.take_if(|(job, _)| job.try_recv().is_ok());
-        let (_, waited) = self.empty_job.get_or_insert_with(|| (parts.machine.begin(|_| ()), 0));
+        let (_, waited) = self.empty_job.get_or_insert_with(|| (parts.core.raft.machine.begin(|_| ()), 0));
         *waited += 1;
         *waited > CHECKS
     }
 
     /// Gathers what this leader knows about itself. `earlier` is one heartbeat timeout before `now`.
     fn examine(&mut self, parts: &Parts, earlier: Indexes, now: Indexes) -> Leader {
-        let speed = parts.raft.log.disk_speed();
+        let speed = parts.core.raft.log.disk_speed();
         let sync_time = speed.syncs.last().max(speed.busy_for);
-        let disk = Disk::of(sync_time, parts.options.timing.heartbeat_timeout);
-        let is_current = parts.observed.get().database.is_current();
+        let disk = Disk::of(sync_time, parts.core.options.timing.heartbeat_timeout);
+        let is_current = parts.core.observed.get().database.is_current();
         let database = match parts.members.database(parts.members.id(), parts.damage.is_damaged(), !is_current) {
             // The cluster is about to require this node's SQLite.
             Database::OtherSqlite if !parts.sqlite_upgrade.is_outvoted() => Database::Current,
@@ -170,13 +171,13 @@ impl Progress {
         };
         let has_due_entry = now.applied < earlier.committed;
         let is_late =
-            has_due_entry || !parts.raft.log.accepts_writes() || disk != Disk::Fast && self.is_writer_late(parts);
+            has_due_entry || !parts.core.raft.log.accepts_writes() || disk != Disk::Fast && self.is_writer_late(parts);
         if is_late || disk == Disk::Hung {
-            parts.raft.log.measure_disk();
+            parts.core.raft.log.measure_disk();
         }
         Leader {
             database,
-            has_space: !parts.free_space.refuses_writes(),
+            has_space: !parts.core.free_space.refuses_writes(),
             is_reachable: parts.members.is_reachable(),
             is_late,
             is_stuck: has_due_entry && now.applied == earlier.applied,
@@ -195,7 +196,7 @@ async fn give_way(parts: &Parts, to: &NodeId, shortfall: Shortfall) {
         tracing::info!("{text}");
     } else {
         tracing::warn!("{text}");
-        parts.world.chaos.note(Event::LeaderGaveWay);
+        parts.core.world.chaos.note(Event::LeaderGaveWay);
     }
     match parts.members.step_down(Some(to.as_str()), 2 * parts.leadership.failover_time()).await {
         Ok(()) | Err(Error::NotLeader) => {}
@@ -212,11 +213,11 @@ async fn give_way(parts: &Parts, to: &NodeId, shortfall: Shortfall) {
 /// heartbeats may keep them from electing a leader. It starts a transfer, because that is the only way to make Raft
 /// stop sending heartbeats. It doesn't matter whether the successor receives the request.
 async fn give_up(parts: &Parts) {
-    let to =
-        parts.raft.state().followers().filter(|it| it.is_voter).max_by_key(|it| it.matched).map(|it| it.id.clone());
+    let raft = &parts.core.raft;
+    let to = raft.state().followers().filter(|it| it.is_voter).max_by_key(|it| it.matched).map(|it| it.id.clone());
     let Some(to) = to else { return };
     tracing::warn!("giving up leadership, because no quorum answers in time");
-    parts.world.chaos.note(Event::LeaderGaveUpWithoutQuorum);
+    parts.core.world.chaos.note(Event::LeaderGaveUpWithoutQuorum);
     // The transfer fails only if Raft has stopped.
     let _ = parts.members.transfer(to).await;
 }

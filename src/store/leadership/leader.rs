@@ -28,19 +28,19 @@ pub async fn watch(store: Store) {
 /// Notes in which terms this node leads, and tells the simulation which members it has committed. Unlike [`lead`], this
 /// never waits, so it misses no term.
 async fn report(parts: &Parts) {
-    let mut changes = parts.raft.watch_role();
+    let mut changes = parts.core.raft.watch_role();
     let mut reported = None;
     loop {
         let led = changes.led_term();
         if let Some(term) = led.filter(|_| led != reported) {
             parts.leadership.led_term.store(term, Ordering::Relaxed);
-            parts.world.chaos.leads(term);
+            parts.core.world.chaos.leads(term);
         }
         reported = led;
         let members = changes.committed_members();
         if let Some(entry) = led.and(*members.log_id()) {
             let ids: Vec<&str> = members.nodes().map(|(id, _)| id.as_str()).collect();
-            parts.world.chaos.committed_members(entry.index, &ids);
+            parts.core.world.chaos.committed_members(entry.index, &ids);
         }
         if !changes.next().await {
             return;
@@ -49,7 +49,7 @@ async fn report(parts: &Parts) {
 }
 
 async fn lead(parts: &Parts) {
-    let mut changes = parts.raft.watch_role();
+    let mut changes = parts.core.raft.watch_role();
     let mut prepared = None;
     loop {
         let led = changes.led_term();
@@ -59,7 +59,7 @@ async fn lead(parts: &Parts) {
             match prepare_to_lead(parts, term).await {
                 Ok(()) => {
                     prepared = led;
-                    parts.metrics.store.leader_changes_observed.increment();
+                    parts.core.metrics.store.leader_changes_observed.increment();
                 }
                 Err(error) => {
                     tracing::debug!(%error, "this node was elected, but can't lead yet");
@@ -89,24 +89,24 @@ async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {
     // Compare the settings with the state at the start of this term. That state includes the whole log, since a new
     // leader also commits entries that were not committed before.
     parts.consistency.read_index(PREPARE_TIMEOUT).await?;
-    parts.raft.wait_applied(parts.raft.log.last().map(|id| id.index), PREPARE_TIMEOUT).await?;
-    if !parts.observed.get().database.is_current() {
+    parts.core.raft.wait_applied(parts.core.raft.log.last().map(|id| id.index), PREPARE_TIMEOUT).await?;
+    if !parts.core.observed.get().database.is_current() {
         // A node that waits for another node's database can neither read nor write. It gives way.
         return Err(Error::LeaderNotFound);
     }
     parts.leadership.lease.grant(term);
-    let applied = parts.machine.call(|machine| machine.applied().clone()).await;
-    tracing::info!("this node (ID={}) is now Leader", parts.options.node_id);
+    let applied = parts.core.raft.machine.call(|machine| machine.applied().clone()).await;
+    tracing::info!("this node (ID={}) is now Leader", parts.core.options.node_id);
     let (mut settings, _no_joins) = parts.settings.next_settings();
     if applied.cluster_id.is_empty() {
-        settings.cluster_id = Some(draw_id(&parts.world));
+        settings.cluster_id = Some(draw_id(&parts.core.world));
     }
     if applied.fingerprint.is_empty() {
         let fingerprint = parts.members.identity().fingerprint().to_string();
         tracing::debug!("the new cluster requires this version of SQLite: {fingerprint}");
         settings.fingerprint = Some(fingerprint);
     }
-    if !applied.timeline.is_empty() && !parts.options.archives.load(Ordering::Relaxed) {
+    if !applied.timeline.is_empty() && !parts.core.options.archives.load(Ordering::Relaxed) {
         tracing::warn!("the log archive ends here: this node has neither -backup, nor -auto-backup with history");
         settings.timeline = Some(String::new());
     }
@@ -137,7 +137,7 @@ async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {
 /// Comparing terms would not be enough, because the abandoned load may be this node's own. The node may have been
 /// unable to abort the load without a quorum, or may have given up before the load's first entry was committed.
 async fn abort_abandoned_load(parts: &Parts) -> Result<(), Error> {
-    if let Some(load_id) = parts.machine.call(|machine| machine.foreign_load()).await {
+    if let Some(load_id) = parts.core.raft.machine.call(|machine| machine.foreign_load()).await {
         let reason = "nobody sends it any more".into();
         parts.proposer.propose(Kind::LoadAbort(LoadAbort { load_id, reason })).await?;
     }
@@ -146,7 +146,7 @@ async fn abort_abandoned_load(parts: &Parts) -> Result<(), Error> {
 
 /// Stops recording changes of rows if no voter would deliver them.
 async fn stop_capturing(parts: &Parts) -> Result<(), Error> {
-    let captures = parts.observed.get().applied.captures;
+    let captures = parts.core.observed.get().applied.captures;
     if parts.recorded_changes.should_capture(captures) == Some(false) {
         let (recorded, delivered) = parts.recorded_changes.recorded_and_delivered();
         tracing::warn!(

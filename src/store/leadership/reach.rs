@@ -20,11 +20,11 @@ pub async fn watch(store: Store) {
     loop {
         sleep(INTERVAL).await;
         let term = members.leadership.term();
-        let is_candidate = members.leadership.is_voter() && !members.raft.is_leader();
+        let is_candidate = members.leadership.is_voter() && !members.core.raft.is_leader();
         let voters: Vec<Member> = members.others().filter(|other| is_candidate && other.is_voter).collect();
         let times = join_all(voters.iter().map(|voter| call(members, voter))).await;
         let unreachable = voters.into_iter().zip(&times).filter(|(_, time)| time.is_none()).map(|(voter, _)| voter.id);
-        members.raft.contact.record_calls(unreachable.collect(), quorum_call(&times), term);
+        members.core.raft.contact.record_calls(unreachable.collect(), quorum_call(&times), term);
     }
 }
 

@@ -11,7 +11,7 @@
 //! |---|---|
 //! | answers weak reads without contacting other nodes | the lease |
 //! | counts as the leader | the lease plus two round trips, since the next answer can't arrive sooner |
-//! | accepts writes | [`Raft::write_window`]. After that, writes wait for the next answer |
+//! | accepts writes | the [write window](rqlite_raft::Raft::write_window). After that, writes wait for the next answer |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -22,8 +22,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::gate::Gate;
 use crate::Error;
-use crate::upkeep::free_space::FreeSpace;
-use rqlite_raft::Raft;
+use crate::lifecycle::core::Core;
 use rqlite_raft::state::{RaftState, Role};
 use rqlite_raft::types::NodeId;
 
@@ -34,7 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The poll interval after Raft has stopped. A sole voter may still begin to lead then; see [`Leadership::leads`].
 const STOPPED_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A write is proposed only if at least this much of [`Raft::write_window`] is left, because the write takes a moment
+/// A write is proposed only if at least this much of the write window is left, because the write takes a moment
 /// to reach Raft's core. This is also the interval at which a waiting write checks again.
 const WINDOW_MARGIN: Duration = Duration::from_millis(5);
 
@@ -96,9 +95,7 @@ impl Drop for SuspendedLease<'_> {
 
 /// This node's role, and who leads as far as it knows.
 pub struct Leadership {
-    pub(crate) options: Arc<crate::Options>,
-    pub(crate) raft: Raft,
-    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) core: Arc<Core>,
     pub(crate) lease: ReadLease,
     pub(crate) gate: Gate,
     /// When this node was last seen to lead, or else when it started.
@@ -114,7 +111,7 @@ pub struct Leadership {
 impl Leadership {
     /// Returns the current role of this node. A leader without a quorum counts as a candidate.
     pub(crate) fn role(&self) -> Role {
-        let state = self.raft.state();
+        let state = self.core.raft.state();
         match state.role() {
             _ if self.leads(&state) => Role::Leader,
             Role::Leader => Role::Candidate,
@@ -124,7 +121,7 @@ impl Leadership {
 
     /// Returns the current term.
     pub fn term(&self) -> u64 {
-        self.raft.state().term()
+        self.core.raft.state().term()
     }
 
     /// Whether this node leads, and a quorum answers it.
@@ -135,7 +132,7 @@ impl Leadership {
     /// Waits until [`Leadership::is_leader`] is true. On a follower, only an election or a change of members wakes the
     /// task.
     pub async fn wait_for_leadership(&self) {
-        let mut changes = self.raft.watch_role();
+        let mut changes = self.core.raft.watch_role();
         while !self.is_leader() {
             if changes.led_term().is_some() {
                 sleep(POLL_INTERVAL).await;
@@ -150,16 +147,16 @@ impl Leadership {
     pub async fn wait_for_role_change(&self) {
         let current = || {
             let role = self.role();
-            let state = self.raft.state();
+            let state = self.core.raft.state();
             (role, state.term(), self.leader_id(&state).cloned())
         };
-        let mut changes = self.raft.watch_role();
+        let mut changes = self.core.raft.watch_role();
         let before = current();
         loop {
             let is_running = match timeout(self.leader_valid_for(), changes.next()).await {
                 // Raft announces a change just before it publishes the new state. Its core answers a call only after
                 // both steps, so this call makes sure that the new state is visible.
-                Ok(is_running) => is_running && self.raft.membership().await.is_ok(),
+                Ok(is_running) => is_running && self.core.raft.membership().await.is_ok(),
                 Err(_) => true,
             };
             if current() != before {
@@ -173,11 +170,11 @@ impl Leadership {
 
     /// Returns how long [`Leadership::leader_id`] is expected to stay as it is, unless Raft announces a change.
     fn leader_valid_for(&self) -> Duration {
-        let state = self.raft.state();
+        let state = self.core.raft.state();
         let left = match state.leader() {
             None => return Duration::MAX,
-            Some(leader) if leader.as_str() != self.options.node_id => {
-                self.last_contact().map(|age| self.options.timing.heartbeat_timeout.saturating_sub(age))
+            Some(leader) if leader.as_str() != self.core.options.node_id => {
+                self.last_contact().map(|age| self.core.options.timing.heartbeat_timeout.saturating_sub(age))
             }
             Some(_) if self.votes_alone(&state) => return Duration::MAX,
             Some(_) => state.quorum_answered().map(|age| self.quorum_timeout(&state).saturating_sub(age)),
@@ -194,44 +191,44 @@ impl Leadership {
     /// Returns the term in which this node leads with a valid read lease; see [`Leadership::has_read_lease`].
     pub(crate) fn read_lease_term(&self) -> Option<u64> {
         // The term and the role must come from the same state.
-        let state = self.raft.state();
+        let state = self.core.raft.state();
         let term = state.term();
         let leads = self.has_role_of_leader(&state) && self.is_within_lease(&state);
         // Raft transfers the leadership of a removed leader by itself, without going through the code that suspends the
         // lease.
-        let leads = leads && state.is_voter(&self.options.node_id);
+        let leads = leads && state.is_voter(&self.core.options.node_id);
         (leads && self.lease.is_valid(term)).then_some(term)
     }
 
     /// If this node leads, returns how long ago it was last sure to have every acknowledged write. That is when it sent
     /// the last message that a quorum has answered. Between distant nodes, this time is often longer than the lease.
     pub fn confirmed_ago(&self) -> Option<Duration> {
-        let state = self.raft.state();
+        let state = self.core.raft.state();
         let is_current =
-            self.leads(&state) && state.is_voter(&self.options.node_id) && self.lease.is_valid(state.term());
+            self.leads(&state) && state.is_voter(&self.core.options.node_id) && self.lease.is_valid(state.term());
         if self.votes_alone(&state) { Some(Duration::ZERO) } else { state.quorum_answered() }.filter(|_| is_current)
     }
 
     /// Returns the id of the leader; see [`crate::membership::members::Members::leader`].
     pub(crate) fn leader_id<'a>(&self, state: &'a RaftState<'_>) -> Option<&'a NodeId> {
         let leader = state.leader()?;
-        let is_there = if leader.as_str() == self.options.node_id {
+        let is_there = if leader.as_str() == self.core.options.node_id {
             self.leads(state)
         } else {
             // After this time, the follower starts an election itself.
-            self.last_contact().is_some_and(|age| age < self.options.timing.heartbeat_timeout)
+            self.last_contact().is_some_and(|age| age < self.core.options.timing.heartbeat_timeout)
         };
         is_there.then_some(leader)
     }
 
     /// Returns how long ago this node last heard from its leader; `None` if it never has.
     pub fn last_contact(&self) -> Option<Duration> {
-        self.raft.contact.age()
+        self.core.raft.contact.age()
     }
 
     /// Whether this node is a voter of its cluster.
     pub fn is_voter(&self) -> bool {
-        self.raft.state().is_voter(&self.options.node_id)
+        self.core.raft.state().is_voter(&self.core.options.node_id)
     }
 
     /// Whether this node is a member of a cluster, as far as it knows.
@@ -241,25 +238,25 @@ impl Leadership {
 
     /// Whether this node is a member that has no vote, and doesn't wait for one.
     pub fn is_read_replica(&self) -> bool {
-        self.wants_vote() == Some(false) && !self.raft.state().is_voter(&self.options.node_id)
+        self.wants_vote() == Some(false) && !self.core.raft.state().is_voter(&self.core.options.node_id)
     }
 
     /// Whether the membership says that this node wants a vote. Returns `None` if this node isn't a member.
     fn wants_vote(&self) -> Option<bool> {
-        let state = self.raft.state();
-        let own = self.raft.name.find_in(state.membership());
+        let state = self.core.raft.state();
+        let own = self.core.raft.name.find_in(state.membership());
         own.map(|node| node.wants_vote).filter(|_| !self.is_removed.load(Ordering::Relaxed))
     }
 
     /// Returns why the leader has completed no write for a long time, if that is so.
     pub fn stall(&self) -> Option<String> {
-        let trouble = self.raft.network.reports.leaders_trouble()?;
+        let trouble = self.core.raft.network.reports.leaders_trouble()?;
         Some(trouble.stall).filter(|stall| !stall.is_empty() && self.has_leader())
     }
 
     /// Notes until when this node has had its quorum. Over a slow link, it may have had it only between two calls.
     pub(crate) fn note_quorum(&self) {
-        let state = self.raft.state();
+        let state = self.core.raft.state();
         let lost_ago = state.quorum_answered().map(|ago| ago.saturating_sub(self.quorum_timeout(&state)));
         let ago = if self.leads(&state) { Some(Duration::ZERO) } else { lost_ago };
         if let Some(led) = ago.and_then(|ago| Instant::now().checked_sub(ago)) {
@@ -280,7 +277,7 @@ impl Leadership {
     /// Returns how long a cluster may be without a leader although it has a quorum: the followers notice the loss, and
     /// then may need a second attempt to elect one of them.
     pub fn failover_time(&self) -> Duration {
-        3 * self.options.timing.heartbeat_timeout + 2 * self.options.timing.election_timeout
+        3 * self.core.options.timing.heartbeat_timeout + 2 * self.core.options.timing.election_timeout
     }
 
     /// Whether this node leads with a quorum.
@@ -292,7 +289,7 @@ impl Leadership {
     /// Whether this node leads, with or without a quorum. A sole voter also counts as the leader while its disk is full
     /// and its Raft has stopped, because no other node can have written anything.
     fn has_role_of_leader(&self, state: &RaftState<'_>) -> bool {
-        state.role() == Role::Leader || self.free_space.is_full() && state.is_voter(&self.options.node_id)
+        state.role() == Role::Leader || self.core.free_space.is_full() && state.is_voter(&self.core.options.node_id)
     }
 
     fn is_within_lease(&self, state: &RaftState<'_>) -> bool {
@@ -306,12 +303,12 @@ impl Leadership {
 
     /// Returns how long a quorum has lately taken to answer this leader, but at most the heartbeat timeout.
     pub(crate) fn round_trip(&self) -> Duration {
-        self.round_trip_in(&self.raft.state())
+        self.round_trip_in(&self.core.raft.state())
     }
 
     fn round_trip_in(&self, state: &RaftState<'_>) -> Duration {
-        let longest = self.options.timing.heartbeat_timeout;
-        let measured = |voter: &NodeId| self.raft.network.round_trips.of(voter.as_str()).within(2 * longest);
+        let longest = self.core.options.timing.heartbeat_timeout;
+        let measured = |voter: &NodeId| self.core.raft.network.round_trips.of(voter.as_str()).within(2 * longest);
         let mut times: Vec<Duration> = state.voters().filter_map(measured).map(|latency| latency.last()).collect();
         times.sort();
         // The leader itself is a part of the quorum, so only the fastest half of the voters has to answer.
@@ -321,8 +318,8 @@ impl Leadership {
 
     /// Whether Raft would accept a write now, if this node leads.
     pub(crate) fn is_within_write_window(&self) -> bool {
-        let state = self.raft.state();
-        let is_recent = |ago| ago + WINDOW_MARGIN < self.raft.write_window();
+        let state = self.core.raft.state();
+        let is_recent = |ago| ago + WINDOW_MARGIN < self.core.raft.write_window();
         self.votes_alone(&state) || state.quorum_answered().is_some_and(is_recent)
     }
 
@@ -336,13 +333,13 @@ impl Leadership {
     }
 
     pub(crate) fn votes_alone(&self, state: &RaftState<'_>) -> bool {
-        self.raft.name.votes_alone_in(state.membership())
+        self.core.raft.name.votes_alone_in(state.membership())
     }
 
     /// Returns the shortest lease timeout of all voters, because the voter with that timeout is the first that may vote
     /// for another leader.
     fn lease_timeout(&self, state: &RaftState<'_>) -> Duration {
-        self.raft.network.leases.shortest(state.voters(), self.options.timing.leader_lease_timeout)
+        self.core.raft.network.leases.shortest(state.voters(), self.core.options.timing.leader_lease_timeout)
     }
 
     /// Waits for `work`, which needs a quorum, but gives up when this node has known of no leader for longer than
@@ -372,7 +369,7 @@ impl Leadership {
         let abandonments = || self.abandonments.load(Ordering::Relaxed);
         let before = abandonments();
         loop {
-            match tokio::time::timeout(self.options.timing.leader_lease_timeout / 4, work.as_mut()).await {
+            match tokio::time::timeout(self.core.options.timing.leader_lease_timeout / 4, work.as_mut()).await {
                 Ok(done) => return Ok(done),
                 Err(_) if can_succeed() && abandonments() == before => known = Instant::now(),
                 Err(_) if known.elapsed() > grace_period => return Err(Error::QuorumLost),
@@ -389,7 +386,7 @@ impl Leadership {
 
     /// Whether this node knows of a leader that is still a member.
     pub(crate) fn has_leader(&self) -> bool {
-        let state = self.raft.state();
+        let state = self.core.raft.state();
         self.leader_id(&state).is_some_and(|leader| state.membership().get_node(leader).is_some())
     }
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use crate::Store;
-use crate::lifecycle::parts::Parts;
+use crate::lifecycle::core::Core;
 
 /// Raft's timeouts; see the module documentation. All nodes of a cluster should have the same.
 #[derive(Clone, Debug, PartialEq)]
@@ -37,7 +37,7 @@ pub struct Timing {
 /// Sends heartbeats to idle followers while this node leads. Returns when Raft stops. A leader tells its followers
 /// about a commit at once, but if that message is lost, they only hear of the commit with the next heartbeat.
 pub async fn send_heartbeats(store: Store) {
-    let Parts { options, raft, .. } = &*store.parts;
+    let Core { options, raft, .. } = &*store.parts.core;
     let mut changes = raft.watch_role();
     loop {
         // Use Raft's role instead of `Leadership::is_leader`, because a leader that has lost its quorum needs the
@@ -60,7 +60,7 @@ pub async fn send_heartbeats(store: Store) {
 /// before that. But a recovery with `peers.json` names members, and if none of them had the database, they would elect
 /// the leader of an empty cluster.
 pub async fn hold_elections(store: Store) {
-    let raft = &store.parts.raft;
-    let is_from_takeover = store.parts.options.takeover.is_some();
+    let raft = &store.parts.core.raft;
+    let is_from_takeover = store.parts.core.options.takeover.is_some();
     raft.hold_elections(|| !is_from_takeover || raft.log.last().is_some()).await;
 }

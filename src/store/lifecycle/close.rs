@@ -18,12 +18,12 @@ impl Store {
     /// Waits until this node can't go on, and returns the reason.
     pub async fn failed(&self) -> String {
         let raft_stopped = async {
-            let why = self.parts.raft.stopped().await;
+            let why = self.parts.core.raft.stopped().await;
             if self.parts.is_retired.load(Ordering::Relaxed) { pending().await } else { why }
         };
         tokio::select! {
             biased;
-            why = self.parts.fatal.wait() => why,
+            why = self.parts.core.fatal.wait() => why,
             why = raft_stopped => why,
         }
     }
@@ -44,7 +44,7 @@ impl Store {
             tracing::info!("stopping without a last checkpoint, which would take long; the next start makes up for it");
         }
         self.parts.backups.remove_copies(is_clean).await;
-        if let Err(error) = self.parts.raft.shutdown().await {
+        if let Err(error) = self.parts.core.raft.shutdown().await {
             tracing::warn!(
                 "Raft did not stop cleanly; the node ends anyway, and no acknowledged write is lost: {error}"
             );
@@ -54,12 +54,12 @@ impl Store {
     /// Stops Raft, because this node can't write. The node still answers reads of its own data, and of the cluster's
     /// data if there are no other voters.
     pub async fn enter_read_only_mode(&self) {
-        self.parts.free_space.mark_full();
+        self.parts.core.free_space.mark_full();
         // Usually Raft has stopped already, because of the same error.
-        let _ = self.parts.raft.shutdown().await;
-        self.parts.machine.call(|machine| machine.resume_reads()).await;
-        self.parts.world.chaos.note(Event::DiskFullReadsContinue);
+        let _ = self.parts.core.raft.shutdown().await;
+        self.parts.core.raft.machine.call(|machine| machine.resume_reads()).await;
+        self.parts.core.world.chaos.note(Event::DiskFullReadsContinue);
         // The entry that was being applied didn't cause the failure, so the next start must not report it as a suspect.
-        let _ = self.parts.world.disk.remove(&self.parts.paths.applying());
+        let _ = self.parts.core.world.disk.remove(&self.parts.core.paths.applying());
     }
 }

@@ -1,5 +1,5 @@
 //! Builds the *parts* of the store, and provides their accessors. A part is a type with one job, such as backups or
-//! membership. Each part holds only parts that are built before it, and none holds the [`Store`].
+//! membership. Each part holds the [`Core`] and parts that are built before it. None holds the [`Store`].
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -7,6 +7,7 @@ use std::sync::atomic::AtomicBool;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::core::Core;
 use super::fatal::Fatal;
 use super::standby::StandbyDatabase;
 use crate::leadership::role::{Leadership, ReadLease};
@@ -36,14 +37,12 @@ use crate::upkeep::free_space::FreeSpace;
 use crate::upkeep::schedule::Schedule;
 use crate::upkeep::sharing::Sharing;
 use crate::{Options, Store};
-use rqlite_base::metrics::Metrics;
-use rqlite_base::world::{Lane, World};
+use rqlite_base::world::World;
 use rqlite_db::database::Paths;
 use rqlite_db::past::RecentPast;
 use rqlite_db::pin::Pins;
 use rqlite_db::readers::Readers;
 use rqlite_raft::Raft;
-use rqlite_raft::machine::Machine;
 use rqlite_raft::observed::Published;
 use rqlite_raft::outcomes::Outcomes;
 use rqlite_raft::types::LogId;
@@ -65,17 +64,7 @@ pub(crate) struct Opened {
 
 /// What all clones of a [`Store`] share.
 pub(crate) struct Parts {
-    pub world: World,
-    pub paths: Paths,
-    pub options: Arc<Options>,
-    pub metrics: Arc<Metrics>,
-    pub raft: Raft,
-    pub machine: Lane<Machine>,
-    pub readers: Readers,
-    pub observed: Published,
-    pub fatal: Fatal,
-    pub free_space: Arc<FreeSpace>,
-    pub temporaries: Arc<Temporaries>,
+    pub core: Arc<Core>,
     pub leadership: Arc<Leadership>,
     pub members: Arc<Members>,
     pub format_version: Arc<FormatVersion>,
@@ -112,13 +101,21 @@ impl Parts {
     pub(crate) fn new(world: &World, options: Options, opened: Opened) -> Self {
         let Opened { raft, client, readers, pins, past, observed, outcomes, fatal, ready_at, standby } = opened;
         let paths = Paths::new(&options.data_dir);
-        let options = Arc::new(options);
-        let metrics = options.metrics.clone();
-        let machine = raft.machine.clone();
-        let free_space = Arc::new(FreeSpace::new(world, &paths, observed.clone(), past.clone()));
-        let temporaries = part!(Temporaries { world, paths });
+        let core = Arc::new(Core {
+            world: world.clone(),
+            metrics: options.metrics.clone(),
+            free_space: Arc::new(FreeSpace::new(world, &paths, observed.clone(), past.clone())),
+            temporaries: part!(Temporaries { world, paths }),
+            paths,
+            options,
+            raft,
+            observed,
+            readers,
+            past,
+            fatal,
+        });
         let leadership = part!(Leadership {
-            options, raft, free_space;
+            core;
             lease: ReadLease::default(),
             gate: Default::default(),
             last_led: Instant::now().into(),
@@ -129,120 +126,65 @@ impl Parts {
         let leased = Arc::downgrade(&leadership);
         world.chaos.opened(Box::new(move || leased.upgrade()?.read_lease_term()));
         let members = part!(Members {
-            world, options, metrics, raft, client, observed, leadership;
+            core, client, leadership;
             join_lock: Default::default(),
             rejoined: Default::default(),
             due_index: Default::default()
         });
         let damage = part!(Damage {
-            world, paths, options, raft, readers, observed, leadership, members, fatal;
+            core, leadership, members;
             scrubbing: Default::default(),
             needs_restart: Default::default()
         });
-        let format_version = part!(FormatVersion { observed, members });
+        let format_version = part!(FormatVersion { core, members });
         let proposer = part!(Proposer {
-            world, options, metrics, raft, observed, free_space, leadership, members;
-            write_lock: WriteLock::new(world, options.write_lock),
+            core, leadership, members;
+            write_lock: WriteLock::new(world, core.options.write_lock),
             backlog: Default::default(),
             is_sealed: Default::default(),
             period: Default::default()
         });
         let consistency = part!(Consistency {
-            world, metrics, raft, observed, free_space, leadership, proposer;
+            core, leadership, proposer;
             ready_at: ready_at,
             standby: tokio::sync::watch::Sender::new(standby),
-            awaits_backup: options.awaits_backup.into(),
+            awaits_backup: core.options.awaits_backup.into(),
             recovery: Mutex::new("looking for the newest state".into()),
             confirmation: Default::default(),
             barrier: Default::default(),
             strong_read_term: 0.into()
         });
-        let executor = part!(Executor {
-            world, metrics, machine, observed, free_space, proposer, consistency, damage;
-            vacuums: Default::default()
-        });
-        let checkpointer = part!(Checkpointer {
-            world, options, metrics, raft, observed, fatal, free_space, consistency;
-            last_pause_us: 0.into()
-        });
-        let backups = part!(Backups {
-            world,
-            paths,
-            machine,
-            pins,
-            past,
-            fatal,
-            free_space,
-            temporaries,
-            leadership,
-            consistency,
-            checkpointer
-        });
-        let standby = part!(StandbyDatabase {
-            world,
-            paths,
-            options,
-            raft,
-            readers,
-            past,
-            fatal,
-            free_space,
-            leadership,
-            consistency,
-            checkpointer
-        });
+        let executor = part!(Executor { core, proposer, consistency, damage; vacuums: Default::default() });
+        let checkpointer = part!(Checkpointer { core, consistency; last_pause_us: 0.into() });
+        let backups = part!(Backups { core, pins, leadership, consistency, checkpointer });
         let archive = part!(Archive {
-            options, raft, observed, leadership, proposer, consistency, backups;
+            core, leadership, proposer, consistency, backups;
             archive_wanted: Default::default(),
             stage: Default::default(),
-            inherited_end: raft.log.last().map_or(0, |last| last.index)
+            inherited_end: core.raft.log.last().map_or(0, |last| last.index)
         });
-        let log = part!(AppliedLog { raft, past, observed, outcomes, members });
-        let uploads = part!(Uploads { world, machine, observed, fatal, free_space, temporaries, proposer });
-        let time_travel = part!(TimeTravel { world, options, metrics, past, temporaries, consistency, backups, log, uploads; undoing: Arc::default() });
-        let transactions = part!(Transactions {
-            world,
-            readers,
-            observed,
-            free_space,
-            leadership,
-            proposer,
-            consistency,
-            log,
-            damage
+        let log = part!(AppliedLog { core, outcomes, members });
+        let uploads = part!(Uploads { core, proposer });
+        let sharing = part!(Sharing { core, checkpointer, damage; refusals: Mutex::default() });
+        let schedule = part!(Schedule {
+            core, leadership, proposer;
+            offers: Mutex::default(),
+            pending: Mutex::default(),
+            has_pending: Default::default(),
+            may_be_due: Default::default()
         });
-        let recorded_changes = part!(RecordedChanges { paths, options, machine, observed, members, proposer });
-        let settings = part!(ClusterSettings { options, observed, leadership, members, format_version, proposer, readers; schema: Mutex::default() });
-        let sharing = part!(Sharing { raft, checkpointer, damage; refusals: Mutex::default() });
-        let sqlite_upgrade = part!(SqliteUpgrade {
-            world,
-            options,
-            raft,
-            observed,
-            leadership,
-            members,
-            proposer,
-            sharing,
-            archive,
-            damage
-        });
-        let schedule = part!(Schedule { world, observed, leadership, proposer;
-            offers: Mutex::default(), pending: Mutex::default(), has_pending: Default::default(),
-            may_be_due: Default::default() });
-        let attester =
-            part!(Attester { world, options, raft, observed, leadership, members, proposer, damage, schedule });
         Self {
-            world: world.clone(),
-            paths,
-            options,
-            metrics,
-            raft,
-            machine,
-            readers,
-            observed,
-            fatal,
-            free_space,
-            temporaries,
+            standby: part!(StandbyDatabase { core, leadership, consistency, checkpointer }),
+            time_travel: part!(TimeTravel { core, consistency, backups, log, uploads; undoing: Arc::default() }),
+            transactions: part!(Transactions { core, leadership, proposer, consistency, log, damage }),
+            recorded_changes: part!(RecordedChanges { core, members, proposer }),
+            settings: part!(ClusterSettings {
+                core, leadership, members, format_version, proposer;
+                schema: Mutex::default()
+            }),
+            sqlite_upgrade: part!(SqliteUpgrade { core, leadership, members, proposer, sharing, archive, damage }),
+            attester: part!(Attester { core, leadership, members, proposer, damage, schedule }),
+            core,
             leadership,
             members,
             format_version,
@@ -254,15 +196,8 @@ impl Parts {
             archive,
             log,
             uploads,
-            time_travel,
-            transactions,
-            recorded_changes,
-            settings,
-            sqlite_upgrade,
-            attester,
             damage,
             schedule,
-            standby,
             is_retired: AtomicBool::new(false),
         }
     }
@@ -283,7 +218,7 @@ impl Store {
     }
 
     pub fn free_space(&self) -> &Arc<FreeSpace> {
-        &self.parts.free_space
+        &self.parts.core.free_space
     }
 
     pub fn checkpointer(&self) -> &Arc<Checkpointer> {
@@ -342,12 +277,7 @@ impl Store {
     pub fn loads(&self) -> Loads {
         let parts = &self.parts;
         Loads {
-            world: parts.world.clone(),
-            raft: parts.raft.clone(),
-            readers: parts.readers.clone(),
-            observed: parts.observed.clone(),
-            fatal: parts.fatal.clone(),
-            temporaries: parts.temporaries.clone(),
+            core: parts.core.clone(),
             leadership: parts.leadership.clone(),
             members: parts.members.clone(),
             proposer: parts.proposer.clone(),
@@ -363,8 +293,7 @@ impl Store {
     pub fn undo(&self) -> Undo {
         let parts = &self.parts;
         Undo {
-            world: parts.world.clone(),
-            temporaries: parts.temporaries.clone(),
+            core: parts.core.clone(),
             executor: parts.executor.clone(),
             time_travel: parts.time_travel.clone(),
             uploads: parts.uploads.clone(),

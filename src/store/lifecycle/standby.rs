@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::fatal::Fatal;
+use super::core::Core;
 use super::takeover::first_state;
 use crate::leadership::role::Leadership;
 use crate::past::archive::{Archived, BaseBackup, Descent};
@@ -19,16 +19,12 @@ use crate::past::replay::fingerprint_warning;
 use crate::statements::consistency::Consistency;
 use crate::statements::standby_reads::StandbyReads;
 use crate::upkeep::checkpoint::Checkpointer;
-use crate::upkeep::free_space::FreeSpace;
 use crate::{Error, Options, draw_id};
 use rqlite_base::world::disk::ensure_space;
-use rqlite_base::world::{Disk, Open, UnixTime, World};
+use rqlite_base::world::{Disk, Open, UnixTime};
 use rqlite_db::checksums::incoming;
-use rqlite_db::database::{Fault, Paths, Replacement};
-use rqlite_db::past::RecentPast;
-use rqlite_db::readers::Readers;
+use rqlite_db::database::{Fault, Replacement};
 use rqlite_db::{SqlError, check};
-use rqlite_raft::Raft;
 use rqlite_raft::applied::{Applied, Times};
 use rqlite_raft::attestation::Digest;
 use rqlite_raft::log::Log;
@@ -103,14 +99,7 @@ fn following(timeline: String, shown: EntryId) -> Option<Following> {
 
 /// Changes the database of a standby. A call of any method but [`Self::promote`] may be cancelled.
 pub struct StandbyDatabase {
-    pub(crate) world: World,
-    pub(crate) paths: Paths,
-    pub(crate) options: Arc<Options>,
-    pub(crate) raft: Raft,
-    pub(crate) readers: Readers,
-    pub(crate) past: Arc<RecentPast>,
-    pub(crate) fatal: Fatal,
-    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) core: Arc<Core>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) consistency: Arc<Consistency>,
     pub(crate) checkpointer: Arc<Checkpointer>,
@@ -119,7 +108,7 @@ pub struct StandbyDatabase {
 impl StandbyDatabase {
     /// Returns `None` until the standby has a database.
     pub async fn position(&self) -> Option<Position> {
-        self.raft.machine.call(|machine| Position::of(machine.applied())).await
+        self.core.raft.machine.call(|machine| Position::of(machine.applied())).await
     }
 
     /// Waits until this node is no standby.
@@ -134,7 +123,7 @@ impl StandbyDatabase {
 
     /// Raises [`Self::current_at`]. A `time` in the future comes from a wrong clock, and counts as now.
     pub fn note_current_at(&self, time: UnixTime) {
-        let time = time.min(self.world.clock.now());
+        let time = time.min(self.core.world.clock.now());
         self.change_reads(|reads| reads.current_at = reads.current_at.max(time));
     }
 
@@ -155,17 +144,18 @@ impl StandbyDatabase {
 
     /// Fails if the entries of the present timeline may need extensions that this program doesn't have.
     pub async fn check_extensions(&self) -> Result<(), Error> {
-        let state = self.raft.machine.call(|machine| BaseBackup::new(machine.applied().clone(), String::new())).await;
-        state.map_or(Ok(()), |state| fingerprint_warning(&self.world, &state).map(drop))
+        let state =
+            self.core.raft.machine.call(|machine| BaseBackup::new(machine.applied().clone(), String::new())).await;
+        state.map_or(Ok(()), |state| fingerprint_warning(&self.core.world, &state).map(drop))
     }
 
     /// Returns the file into which a base backup is to be downloaded. It has what an interrupted download has left, and
     /// otherwise the readable pages of the database, so that only the differences have to be fetched.
     pub async fn prepare_download(&self) -> io::Result<PathBuf> {
-        let (disk, past, files) = (self.world.disk.clone(), self.past.clone(), self.files());
-        let main = self.consistency.was_written().then(|| self.paths.main(self.readers.generation()));
+        let (disk, past, files) = (self.core.world.disk.clone(), self.core.past.clone(), self.files());
+        let main = self.consistency.was_written().then(|| self.core.paths.main(self.core.readers.generation()));
         // On the writer's lane, the copy of a cancelled call ends before the next call begins.
-        let preparing = self.raft.machine.call(move |_| {
+        let preparing = self.core.raft.machine.call(move |_| {
             files.salvage()?;
             let path = files.directory().join(DOWNLOAD);
             let Some(main) = main else { return Ok(path) };
@@ -184,7 +174,7 @@ impl StandbyDatabase {
     }
 
     fn files(&self) -> AttemptFiles {
-        AttemptFiles::new(&self.world.disk, &self.paths, 1)
+        AttemptFiles::new(&self.core.world.disk, &self.core.paths, 1)
     }
 
     /// Makes the download at `path`, which is the `base` backup of a `timeline`, the database. Reads are refused until
@@ -207,7 +197,7 @@ impl StandbyDatabase {
             ..base.applied
         };
         let installing = self.change(move |this, machine| {
-            let disk = &*this.world.disk;
+            let disk = &*this.core.world.disk;
             let prepared = check::prepare(disk, &path)
                 .and_then(|()| end_download(disk, &path).map_err(|error| SqlError::generic(error.to_string())));
             if let Ok(path) = &prepared {
@@ -222,13 +212,13 @@ impl StandbyDatabase {
             Ok(prepared)
         });
         installing.await?.map_err(Error::database("preparing the downloaded database"))?;
-        self.readers.close_stale();
+        self.core.readers.close_stale();
         Ok(())
     }
 
     /// Applies the `entries` that follow `position`. Stops early if the database is damaged, or needs a checkpoint.
     pub async fn apply(self: &Arc<Self>, position: Position, entries: Vec<Archived>) -> Result<(), Error> {
-        self.free_space.ensure_free(0)?;
+        self.core.free_space.ensure_free(0)?;
         let last = entries.last().map_or(position.shown, |last| EntryId { term: last.term, index: last.index });
         let entries: Vec<_> = entries.into_iter().map(|entry| (entry.into_entry(), false)).collect();
         let applying = self.change(move |this, machine| {
@@ -257,7 +247,7 @@ impl StandbyDatabase {
 
     /// Tries to make the applied state durable, so that a restart needs nothing from the object store.
     pub async fn checkpoint(&self) -> Result<Checkpoint, Error> {
-        self.checkpointer.attempt().await.map_err(|fault| self.fatal.stop(fault))
+        self.checkpointer.attempt().await.map_err(|fault| self.core.fatal.stop(fault))
     }
 
     /// Makes this node the leader of a new cluster, which begins with the database at `position`. That came from the
@@ -268,9 +258,9 @@ impl StandbyDatabase {
         origin: &Origin,
         location: String,
     ) -> Result<(), Error> {
-        let incarnation = draw_id(&self.world);
+        let incarnation = draw_id(&self.core.world);
         let mut first =
-            first_state(&self.world, &self.options, position.index(), &incarnation, &BTreeMap::new(), origin);
+            first_state(&self.core.world, &self.core.options, position.index(), &incarnation, &BTreeMap::new(), origin);
         first.times = Times { scheduled_ms: first.time_ms, restored_ms: first.time_ms, unsaved_ms: 0 };
         first.backup_location = location;
         self.change(|_, machine| machine.begin_promotion(first)).await?;
@@ -278,14 +268,14 @@ impl StandbyDatabase {
             match self.checkpoint().await? {
                 Checkpoint::Clean(_) => break,
                 Checkpoint::Damaged => {
-                    return Err(self.fatal.stop(Fault("the promotion has met a damaged page".into())));
+                    return Err(self.core.fatal.stop(Fault("the promotion has met a damaged page".into())));
                 }
                 _ => sleep(RETRY_INTERVAL).await,
             }
         }
-        self.raft.machine.call(Machine::end_promotion).await;
-        self.raft.begin_at_checkpoint().await?;
-        self.raft.elect().await?;
+        self.core.raft.machine.call(Machine::end_promotion).await;
+        self.core.raft.begin_at_checkpoint().await?;
+        self.core.raft.elect().await?;
         self.leadership.wait_for_leadership().await;
         self.consistency.standby.send_replace(None);
         Ok(())
@@ -297,7 +287,11 @@ impl StandbyDatabase {
         job: impl FnOnce(&Self, &mut Machine) -> Result<T, Fault> + Send + 'static,
     ) -> Result<T, Error> {
         let this = self.clone();
-        self.raft.machine.call(move |machine| job(&this, machine).map_err(|fault| this.fatal.stop(fault))).await
+        self.core
+            .raft
+            .machine
+            .call(move |machine| job(&this, machine).map_err(|fault| this.core.fatal.stop(fault)))
+            .await
     }
 }
 

@@ -32,26 +32,26 @@ impl Store {
 
     /// Size of the database, in bytes.
     pub async fn db_size(&self) -> u64 {
-        self.parts.readers.pool().await.db_size()
+        self.parts.core.readers.pool().await.db_size()
     }
 
     /// Whether the database can be read.
     pub async fn can_read(&self) -> bool {
-        !self.parts.readers.pool().await.pages.is_empty()
+        !self.parts.core.readers.pool().await.pages.is_empty()
     }
 }
 
 impl Parts {
     async fn status(&self) -> Value {
-        let observed = self.observed.get().clone();
+        let observed = self.core.observed.get().clone();
         let members = self.members.list();
         let leader = members.iter().find(|member| member.is_leader);
-        let dir = self.options.data_dir.clone();
+        let dir = self.core.options.data_dir.clone();
         let dir_size = self.size_of(&dir).await;
         json!({
             "open": {},
-            "node_id": self.options.node_id,
-            "addr": self.options.node.raft_addr,
+            "node_id": self.core.options.node_id,
+            "addr": self.core.options.node.raft_addr,
             "ready": self.consistency.is_ready() && !self.members.is_recovering() && leader.is_some(),
             "leader": {
                 "addr": leader.map_or("", |leader| &leader.node.raft_addr),
@@ -78,15 +78,15 @@ impl Parts {
             "leader_appended_at_time": rfc3339(observed.proposed_at),
             "strong_read_term": self.consistency.strong_read_term.load(Ordering::Relaxed),
             "no_freelist_sync": false,
-            "observer": {"dropped": 0, "observed": self.metrics.store.leader_changes_observed.get()},
-            "cdc": {"enabled": observed.applied.captures, "registered": self.options.delivers_changes},
+            "observer": {"dropped": 0, "observed": self.core.metrics.store.leader_changes_observed.get()},
+            "cdc": {"enabled": observed.applied.captures, "registered": self.core.options.delivers_changes},
             "snapshot_cas": {"owner": null},
             "snapshot_store": self.snapshots(),
             "raft": self.raft_status(&members, observed.last_command),
             "sqlite3": self.sqlite_status(observed.applied.foreign_keys, &observed.applied.fingerprint).await,
             "recent_past": {"from": rfc3339(self.time_travel.recent_past_time())},
             "checkpoints": {
-                "done": self.metrics.db.checkpoints.get(),
+                "done": self.core.metrics.db.checkpoints.get(),
                 "last_pause_us": self.checkpointer.last_pause_us.load(Ordering::Relaxed),
             },
         })
@@ -94,16 +94,16 @@ impl Parts {
 
     fn raft_status(&self, members: &[Member], last_command: Option<LogId>) -> Value {
         let role = self.leadership.role();
-        let log = &self.raft.log;
+        let log = &self.core.raft.log;
         let stats = log.stats();
         let last_contact = match (role, self.leadership.last_contact()) {
             (Role::Leader, _) => json!(0),
             (_, None) => json!("never"),
             (_, Some(ago)) => json!(go::Duration::from_std(ago).to_string()),
         };
-        let leader_commit_index = if role == Role::Leader { 0 } else { self.raft.contact.commit_index() };
+        let leader_commit_index = if role == Role::Leader { 0 } else { self.core.raft.contact.commit_index() };
         let is_voter = |id: &str| members.iter().any(|member| member.is_voter && member.id == id);
-        let state = self.raft.state();
+        let state = self.core.raft.state();
         // Raft publishes its state a moment after a write was acknowledged, so also use the writer's index, which
         // already includes that write.
         let applied = index(state.applied()).max(index(last_command));
@@ -112,8 +112,8 @@ impl Parts {
         json!({
             "state": role.as_str(),
             "term": state.term(),
-            "voter": is_voter(&self.options.node_id),
-            "num_peers": members.iter().filter(|member| member.is_voter && member.id != self.options.node_id).count(),
+            "voter": is_voter(&self.core.options.node_id),
+            "num_peers": members.iter().filter(|member| member.is_voter && member.id != self.members.id()).count(),
             "commit_index": committed,
             "applied_index": applied,
             "fsm_pending": committed.saturating_sub(applied),
@@ -135,7 +135,7 @@ impl Parts {
             "snapshot_version_max": 1,
             "transport": {
                 "command_commit_index": leader_commit_index,
-                "compress_snap": self.options.compresses_snapshots,
+                "compress_snap": self.core.options.compresses_snapshots,
                 "leader_commit_index": leader_commit_index,
             },
         })
@@ -143,28 +143,28 @@ impl Parts {
 
     /// Describes the last checkpoint, which is the only snapshot.
     fn snapshots(&self) -> Value {
-        let main = self.paths.main(self.readers.generation());
-        let clean = self.raft.state().checkpoint();
-        let stat = self.world.disk.stat(&self.paths.state());
+        let main = self.core.paths.main(self.core.readers.generation());
+        let clean = self.core.raft.state().checkpoint();
+        let stat = self.core.world.disk.stat(&self.core.paths.state());
         let name = clean.map(|id| {
             let changed_ms = stat.map_or(0, |stat| stat.mtime_ns / 1_000_000);
             format!("{}-{}-{changed_ms}", id.leader_id.term, id.index)
         });
         json!({
-            "dir": self.paths.directory().display().to_string(),
-            "dir_size": size(&*self.world.disk, &main),
+            "dir": self.core.paths.directory().display().to_string(),
+            "dir_size": size(&*self.core.world.disk, &main),
             "snapshots": Vec::from_iter(name),
         })
     }
 
     async fn sqlite_status(&self, foreign_keys: bool, fingerprint: &str) -> Value {
-        let generation = self.readers.generation();
-        let main = self.paths.main(generation);
-        let wal = self.paths.wal(generation);
-        let disk = &*self.world.disk;
+        let generation = self.core.readers.generation();
+        let main = self.core.paths.main(generation);
+        let wal = self.core.paths.wal(generation);
+        let disk = &*self.core.world.disk;
         let modified = [&main, &wal].map(|path| disk.stat(path).map_or(0, |stat| stat.mtime_ns));
         let modified = modified.into_iter().max().and_then(|ns| u64::try_from(ns).ok());
-        let pool = self.readers.pool().await;
+        let pool = self.core.readers.pool().await;
         let pages: Map<String, Value> = pool.pages.iter().map(|(name, value)| ((*name).into(), json!(value))).collect();
         let db_size = pool.db_size();
         let vfs = disk.sqlite_vfs();
@@ -206,9 +206,9 @@ impl Parts {
                 Err(_) => 0,
             }
         }
-        let disk = self.world.disk.clone();
+        let disk = self.core.world.disk.clone();
         let directory = directory.to_path_buf();
-        Lane::start(&*self.world.lanes, "status", ()).call(move |_| below(&*disk, &directory)).await
+        Lane::start(&*self.core.world.lanes, "status", ()).call(move |_| below(&*disk, &directory)).await
     }
 }
 

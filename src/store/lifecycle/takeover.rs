@@ -99,7 +99,7 @@ impl Members {
                 && theirs.incarnation != ours.incarnation
         };
         let Some(witness) = hellos.into_iter().flatten().find(has_moved_on) else { return Ok(false) };
-        let forgetting = self.raft.machine.call(move |machine| {
+        let forgetting = self.core.raft.machine.call(move |machine| {
             let applied = machine.applied().clone();
             // The database may have arrived while the other nodes were asked.
             if applied.last_applied.is_some() {

@@ -4,19 +4,19 @@
 use std::sync::Arc;
 
 use super::members::Members;
+use crate::lifecycle::core::Core;
 use rqlite_base::format_version::{self, OLDEST};
-use rqlite_raft::observed::Published;
 
 /// The cluster's format version, and the next one that its members support.
 pub(crate) struct FormatVersion {
-    pub(crate) observed: Published,
+    pub(crate) core: Arc<Core>,
     pub(crate) members: Arc<Members>,
 }
 
 impl FormatVersion {
     /// Returns the cluster's format version.
     pub(crate) fn current(&self) -> u32 {
-        format_version::named(self.observed.get().applied.format_version)
+        format_version::named(self.core.observed.get().applied.format_version)
     }
 
     /// Returns [`OLDEST`] if the cluster's version is lower. That version needs no member's consent, because the

@@ -26,15 +26,14 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::leadership::role::Leadership;
-use rqlite_base::metrics::Metrics;
-use rqlite_base::world::{World, spawn};
+use crate::lifecycle::core::Core;
+use rqlite_base::world::spawn;
 use rqlite_peer::{Hello, Identity, Peers};
+use rqlite_raft::consensus;
 use rqlite_raft::latency::Latency;
 use rqlite_raft::log::DiskSpeed;
-use rqlite_raft::observed::Published;
 use rqlite_raft::state::Follower;
 use rqlite_raft::types::{Node, NodeId};
-use rqlite_raft::{Raft, consensus};
 
 /// Interval at which this module's polling loops check their conditions.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -108,12 +107,8 @@ pub struct Lag {
 
 /// Lists and changes the members of the cluster.
 pub struct Members {
-    pub(crate) world: World,
-    pub(crate) options: Arc<crate::Options>,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) raft: Raft,
+    pub(crate) core: Arc<Core>,
     pub(crate) client: rqlite_peer::Client,
-    pub(crate) observed: Published,
     pub(crate) leadership: Arc<Leadership>,
     /// Held while a node joins, and during a boot until the discarded log is purged: a new member must never be sent
     /// that log (`docs/design/hazards.md#h12`).
@@ -127,7 +122,7 @@ pub struct Members {
 impl Members {
     /// Returns the members, sorted by id.
     pub fn list(&self) -> Vec<Member> {
-        let state = self.raft.state();
+        let state = self.core.raft.state();
         let leader = self.leadership.leader_id(&state);
         let member = |(id, node): (&NodeId, &Node)| Member {
             id: id.to_string(),
@@ -140,13 +135,13 @@ impl Members {
 
     /// Whether the last change of the members is committed, so that no later leader can undo it.
     pub fn is_committed(&self) -> bool {
-        self.raft.state().is_membership_committed()
+        self.core.raft.state().is_membership_committed()
     }
 
     /// Returns how far each other member is behind. Empty unless this node leads.
     pub fn lags(&self) -> Vec<Lag> {
-        let state = self.raft.state();
-        let last = self.raft.log.last().map_or(0, |last| last.index);
+        let state = self.core.raft.state();
+        let last = self.core.raft.log.last().map_or(0, |last| last.index);
         let lag = |follower: Follower<'_>| Lag {
             id: follower.id.to_string(),
             entries: last.saturating_sub(follower.matched.unwrap_or(0)),
@@ -159,9 +154,9 @@ impl Members {
     /// for a while.
     pub fn leader(&self) -> Option<Member> {
         let mut leader = self.list().into_iter().find(|member| member.is_leader)?;
-        if leader.id == self.options.node_id {
+        if leader.id == self.core.options.node_id {
             // The address may have changed since this node joined.
-            leader.node.raft_addr.clone_from(&self.options.node.raft_addr);
+            leader.node.raft_addr.clone_from(&self.core.options.node.raft_addr);
         } else if let Some(hello) = self.client.peers().get(&leader.id)
             && !hello.raft_addr.is_empty()
         {
@@ -182,17 +177,17 @@ impl Members {
 
     /// Returns the last round trips of this node's heartbeats or pre-votes to the node `id`.
     pub fn round_trips(&self, id: &str) -> Latency {
-        self.raft.network.round_trips.of(id)
+        self.core.raft.network.round_trips.of(id)
     }
 
     /// Returns how fast this node's disk stores log entries.
     pub fn disk_speed(&self) -> DiskSpeed {
-        self.raft.log.disk_speed()
+        self.core.raft.log.disk_speed()
     }
 
     /// Returns the id of this node.
     pub fn id(&self) -> &str {
-        &self.options.node_id
+        &self.core.options.node_id
     }
 
     /// Records whether the leader has said that this node isn't a member. A node that was offline when it was removed
@@ -208,28 +203,28 @@ impl Members {
 
     /// Whether a recovery from `raft/peers.json` is still in progress. Until it ends, a quorum needs all members.
     pub fn is_recovering(&self) -> bool {
-        self.raft.state().membership().get_joint_config().len() > 1
+        self.core.raft.state().membership().get_joint_config().len() > 1
     }
 
     /// Whether this node is or was part of a cluster.
     pub async fn has_peers(&self) -> Result<bool, Error> {
-        Ok(self.raft.membership().await?.membership().nodes().next().is_some())
+        Ok(self.core.raft.membership().await?.membership().nodes().next().is_some())
     }
 
     /// Whether this node is the only member of its cluster.
     pub async fn is_alone(&self) -> Result<bool, Error> {
-        let members = self.raft.membership().await?;
-        Ok(members.membership().nodes().count() == 1 && self.raft.name.find_in(members.membership()).is_some())
+        let members = self.core.raft.membership().await?;
+        Ok(members.membership().nodes().count() == 1 && self.core.raft.name.find_in(members.membership()).is_some())
     }
 
     /// Returns the address at which the other nodes call this one.
     pub fn raft_addr(&self) -> &str {
-        &self.options.node.raft_addr
+        &self.core.options.node.raft_addr
     }
 
     /// Returns this node's id, and its data as a member.
     pub fn node(&self) -> (String, Node) {
-        (self.options.node_id.clone(), self.options.node.clone())
+        (self.core.options.node_id.clone(), self.core.options.node.clone())
     }
 
     fn has_vote(&self, id: &NodeId) -> bool {
@@ -240,7 +235,7 @@ impl Members {
     /// address with which it joined, and this node's own scheme.
     pub fn api_url(&self, member: &Member) -> String {
         let announced = self.client.peers().get(&member.id).map(|hello| (hello.https, hello.http_addr));
-        let (https, address) = announced.unwrap_or_else(|| (self.options.https, member.node.http_addr.clone()));
+        let (https, address) = announced.unwrap_or_else(|| (self.core.options.https, member.node.http_addr.clone()));
         format!("{}://{address}", if https { "https" } else { "http" })
     }
 
@@ -252,7 +247,7 @@ impl Members {
     /// Returns the greeting with which the node `id` introduces itself. `id` may be this node. `None` if this node has
     /// never heard from it.
     pub(crate) fn introduction(&self, id: &str) -> Option<Hello> {
-        if id == self.options.node_id { Some(self.identity().hello()) } else { self.client.peers().get(id) }
+        if id == self.core.options.node_id { Some(self.identity().hello()) } else { self.client.peers().get(id) }
     }
 
     /// Returns the client for calls to other nodes.
@@ -267,17 +262,17 @@ impl Members {
 
     /// Resolves `address` to socket addresses.
     pub async fn resolve(&self, address: &str) -> std::io::Result<Vec<std::net::SocketAddr>> {
-        self.world.net.resolve(address).await
+        self.core.world.net.resolve(address).await
     }
 
     /// Returns the maximum number of entries that are sent to a follower at once.
     pub fn append_entries_max(&self) -> u64 {
-        self.raft.append_entries_max()
+        self.core.raft.append_entries_max()
     }
 
     /// Returns the members other than this node.
     pub(crate) fn others(&self) -> impl Iterator<Item = Member> {
-        self.list().into_iter().filter(|member| member.id != self.options.node_id)
+        self.list().into_iter().filter(|member| member.id != self.core.options.node_id)
     }
 
     /// Returns the last greeting of the node `id`. `None` if this node has never heard from it.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::Store;
-use crate::lifecycle::parts::Parts;
+use crate::lifecycle::core::Core;
 use rqlite_base::world::Event;
 use rqlite_raft::Raft;
 use rqlite_raft::state::{Follower, RaftInstant};
@@ -31,7 +31,7 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Removes dead nodes while this node leads. Returns at once if no limit is set.
 pub async fn watch(store: Store) {
-    let Parts { world, options, raft, metrics, .. } = &*store.parts;
+    let Core { world, options, raft, metrics, .. } = &*store.parts.core;
     let options = &options.reap;
     if *options == Options::default() {
         return;

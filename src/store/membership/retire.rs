@@ -14,7 +14,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Waits until this node is removed, then stops Raft.
 pub async fn watch(store: Store) {
-    let Parts { raft, is_retired, .. } = &*store.parts;
+    let Parts { core, is_retired, .. } = &*store.parts;
+    let raft = &core.raft;
     let mut changes = raft.watch_role();
     let mut was_member = false;
     let mut removes_itself = false;

@@ -18,14 +18,13 @@ use tokio::time::sleep;
 use super::format_version::FormatVersion;
 use super::members::Members;
 use crate::leadership::role::Leadership;
+use crate::lifecycle::core::Core;
 use crate::statements::memory;
 use crate::statements::proposer::Proposer;
 use crate::{Error, Store};
 use rqlite_base::{format_version, go};
 use rqlite_db::command::{Kind, Settings};
 use rqlite_db::current::SchemaChanges;
-use rqlite_db::readers::Readers;
-use rqlite_raft::observed::Published;
 
 /// How often a node compares itself with the others.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -77,13 +76,11 @@ pub async fn watch(store: Store) {
 
 /// Compares the members' flags and versions with what the cluster has agreed on.
 pub(crate) struct ClusterSettings {
-    pub(crate) options: Arc<crate::Options>,
-    pub(crate) observed: Published,
+    pub(crate) core: Arc<Core>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
     pub(crate) format_version: Arc<FormatVersion>,
     pub(crate) proposer: Arc<Proposer>,
-    pub(crate) readers: Readers,
     pub(crate) schema: Mutex<Option<SeenSchema>>,
 }
 
@@ -116,7 +113,7 @@ impl ClusterSettings {
     fn decide_foreign_keys(&self, agreed: Option<bool>) -> bool {
         let voters = self.members.others().filter(|member| member.is_voter);
         let others: Vec<_> = voters.map(|voter| self.members.hello(&voter.id)?.foreign_keys).collect();
-        decide(agreed, self.options.foreign_keys, &others)
+        decide(agreed, self.core.options.foreign_keys, &others)
     }
 
     /// Returns whether streams should enforce foreign keys by default, or `None` if the cluster's setting is already
@@ -125,7 +122,7 @@ impl ClusterSettings {
         let voters = self.members.list().into_iter().filter(|member| member.is_voter);
         let given: Vec<_> = voters.map(|voter| self.members.introduction(&voter.id)?.stream_foreign_keys).collect();
         let agreed = self.agreed_stream_foreign_keys();
-        let wanted = decide_for_streams(agreed, self.options.stream_foreign_keys, &given);
+        let wanted = decide_for_streams(agreed, self.core.options.stream_foreign_keys, &given);
         (wanted != agreed.unwrap_or(false)).then_some(wanted)
     }
 
@@ -138,25 +135,25 @@ impl ClusterSettings {
     /// Returns the cluster's setting for streams, or `None` if the cluster is new. A cluster that has just been taken
     /// over from rqlite counts as new, because rqlite has no streams.
     fn agreed_stream_foreign_keys(&self) -> Option<bool> {
-        let observed = self.observed.get();
+        let observed = self.core.observed.get();
         (!observed.applied.fingerprint.is_empty()).then_some(observed.applied.stream_foreign_keys)
     }
 
     /// Whether streams ignore foreign keys, although this node's operator hasn't asked for that.
     fn do_streams_ignore_foreign_keys_unasked(&self) -> bool {
-        self.options.stream_foreign_keys.is_none()
+        self.core.options.stream_foreign_keys.is_none()
             && self.agreed_stream_foreign_keys() == Some(false)
-            && !self.observed.get().applied.foreign_keys
+            && !self.core.observed.get().applied.foreign_keys
     }
 
     /// Finds out whether the schema has foreign keys, if that matters and the schema has changed.
     async fn look_for_foreign_keys(&self) {
-        let generation = self.readers.generation();
-        let changes = self.readers.current().schema_changes();
+        let generation = self.core.readers.generation();
+        let changes = self.core.readers.current().schema_changes();
         let is_known = self.schema.lock().is_some_and(|seen| (seen.generation, seen.changes) == (generation, changes));
         if !is_known
             && self.do_streams_ignore_foreign_keys_unasked()
-            && let Some(has_foreign_keys) = self.readers.schema_has_foreign_keys().await
+            && let Some(has_foreign_keys) = self.core.readers.schema_has_foreign_keys().await
         {
             *self.schema.lock() = Some(SeenSchema { generation, changes, has_foreign_keys });
         }
@@ -164,7 +161,7 @@ impl ClusterSettings {
 
     fn stream_difference(&self) -> Option<String> {
         let agreed = self.agreed_stream_foreign_keys()?;
-        if let Some(ours) = self.options.stream_foreign_keys.filter(|ours| *ours != agreed) {
+        if let Some(ours) = self.core.options.stream_foreign_keys.filter(|ours| *ours != agreed) {
             return Some(format!(
                 "this node was started with -stream-fk={ours}, but the cluster has {agreed}, and that counts; restart most voters \
                  with -stream-fk={ours} to change the cluster"
@@ -182,13 +179,13 @@ impl ClusterSettings {
     /// Whether the cluster enforces foreign keys, unless a client has switched them off; `None` if the cluster hasn't
     /// agreed on that yet, as far as this node knows.
     fn agreed_foreign_keys(&self) -> Option<bool> {
-        let observed = self.observed.get();
+        let observed = self.core.observed.get();
         (!observed.applied.cluster_id.is_empty()).then_some(observed.applied.foreign_keys_default)
     }
 
     /// Returns how this node's flags differ from those of the cluster, in a sentence for each flag.
     pub(crate) fn differences(&self) -> Vec<String> {
-        let foreign_keys = self.agreed_foreign_keys().filter(|agreed| *agreed != self.options.foreign_keys);
+        let foreign_keys = self.agreed_foreign_keys().filter(|agreed| *agreed != self.core.options.foreign_keys);
         let foreign_keys = foreign_keys.map(|agreed| {
             let (ours, theirs, does) = if agreed { ("without", "with", "enforces") } else { ("with", "without", "ignores") };
             format!(
@@ -200,9 +197,9 @@ impl ClusterSettings {
     }
 
     fn lease_difference(&self) -> Option<String> {
-        let leader = self.members.leader().filter(|leader| leader.id != self.options.node_id)?.id;
+        let leader = self.members.leader().filter(|leader| leader.id != self.core.options.node_id)?.id;
         let theirs = Duration::from_millis(self.members.hello(&leader)?.lease_ms?);
-        let ours = self.options.timing.leader_lease_timeout;
+        let ours = self.core.options.timing.leader_lease_timeout;
         let [shown, other] = [ours, theirs].map(|lease| go::Duration::from_std(lease).to_string());
         (ours != theirs).then(|| {
             format!(
@@ -216,7 +213,7 @@ impl ClusterSettings {
         // A node that skips entries doesn't see their effect, and would propose the same change again and again. The
         // first settings of a new cluster are proposed by `src/store/leadership/leader.rs`.
         if !self.leadership.is_leader()
-            || !self.observed.get().database.is_current()
+            || !self.core.observed.get().database.is_current()
             || self.agreed_foreign_keys().is_none()
         {
             return Ok(());

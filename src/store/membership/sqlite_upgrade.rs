@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::members::{Member, Members};
 use crate::leadership::role::Leadership;
+use crate::lifecycle::core::Core;
 use crate::past::archive::Archive;
 use crate::past::replay::extensions;
 use crate::statements::proposer::Proposer;
@@ -29,10 +30,8 @@ use crate::upkeep::damage::Damage;
 use crate::upkeep::sharing::Sharing;
 use crate::{Error, Store};
 use rqlite_base::format_version::OLDEST;
-use rqlite_base::world::{Event, World};
+use rqlite_base::world::Event;
 use rqlite_db::command::{Kind, Recompute, Settings};
-use rqlite_raft::Raft;
-use rqlite_raft::observed::Published;
 
 /// How often a leader checks the versions of the others.
 const LEADER_INTERVAL: Duration = Duration::from_millis(250);
@@ -174,10 +173,7 @@ pub fn watch(store: Store) -> BoxFuture<'static, ()> {
 
 /// Moves the cluster to the SQLite that most voters have.
 pub struct SqliteUpgrade {
-    pub(crate) world: World,
-    pub(crate) options: Arc<crate::Options>,
-    pub(crate) raft: Raft,
-    pub(crate) observed: Published,
+    pub(crate) core: Arc<Core>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
     pub(crate) proposer: Arc<Proposer>,
@@ -197,8 +193,8 @@ impl SqliteUpgrade {
             .iter()
             .any(|member| self.members.hello(&member.id).is_some_and(|hello| hello.fingerprint != ours))
         {
-            let last = self.raft.log.last().map(|last| last.index);
-            let _ = self.raft.wait_applied(last, APPLY_TIMEOUT).await;
+            let last = self.core.raft.log.last().map(|last| last.index);
+            let _ = self.core.raft.wait_applied(last, APPLY_TIMEOUT).await;
         }
     }
 
@@ -222,14 +218,14 @@ impl SqliteUpgrade {
         loop {
             let is_leader = self.leadership.is_leader();
             sleep(if is_leader { LEADER_INTERVAL } else { FOLLOWER_INTERVAL }).await;
-            if !self.observed.get().database.is_current()
-                && self.raft.machine.call(|machine| machine.missing()).await.is_some()
+            if !self.core.observed.get().database.is_current()
+                && self.core.raft.machine.call(|machine| machine.missing()).await.is_some()
             {
                 // This node was chosen to recompute the entries that no other node can apply.
-                let _ = self.raft.catch_up().await;
+                let _ = self.core.raft.catch_up().await;
             }
-            stuck_since = stuck_since.filter(|_| is_leader && !self.observed.get().database.is_current());
-            if is_leader && !self.observed.get().database.is_current() {
+            stuck_since = stuck_since.filter(|_| is_leader && !self.core.observed.get().database.is_current());
+            if is_leader && !self.core.observed.get().database.is_current() {
                 stuck_since.get_or_insert_with(Instant::now);
             }
             let stuck = stuck_since.map(|since| self.stuck(since.elapsed()));
@@ -253,7 +249,7 @@ impl SqliteUpgrade {
         let (voters, replicas) = self.others();
         match decide(self.members.identity().fingerprint(), &agreed, stuck, &voters, &replicas) {
             // Postpone the switch while a load is open, because the load could not be completed after it.
-            Some(Action::Require(_)) if self.raft.machine.call(|machine| machine.open_load()).await.is_some() => {
+            Some(Action::Require(_)) if self.core.raft.machine.call(|machine| machine.open_load()).await.is_some() => {
                 return Ok(());
             }
             Some(Action::Require(fingerprint)) => {
@@ -262,7 +258,7 @@ impl SqliteUpgrade {
                 let settings =
                     Settings { fingerprint: Some(fingerprint), format_version: Some(OLDEST), ..Settings::default() };
                 self.proposer.propose(Kind::Settings(settings)).await?;
-                self.world.chaos.note(Event::SqliteFingerprintChanged);
+                self.core.world.chaos.note(Event::SqliteFingerprintChanged);
                 self.archive.wake();
                 return Ok(());
             }
@@ -274,7 +270,7 @@ impl SqliteUpgrade {
             }
             Some(Action::Recompute) => {
                 let fingerprint = self.members.identity().fingerprint().into();
-                let instance = self.options.node.instance.clone();
+                let instance = self.core.options.node.instance.clone();
                 let recompute = Recompute { fingerprint, instance, format_version: OLDEST };
                 self.proposer.propose(Kind::Recompute(recompute)).await?;
                 return Ok(());
@@ -288,7 +284,7 @@ impl SqliteUpgrade {
 
     /// Returns the fingerprint that the end of the log requires, and whether this node has skipped entries.
     fn agreed(&self) -> (String, bool) {
-        let observed = self.observed.get();
+        let observed = self.core.observed.get();
         (observed.required_fingerprint.clone(), !observed.database.is_current())
     }
 
@@ -296,7 +292,7 @@ impl SqliteUpgrade {
     fn stuck(&self, duration: Duration) -> Stuck {
         let is_damaged = self.damage.is_damaged();
         let ours = extensions(self.members.identity().fingerprint());
-        let observed = self.observed.get();
+        let observed = self.core.observed.get();
         let obstacles = [
             (is_damaged, Obstacle::Damage),
             (observed.lacks_recovered_file, Obstacle::RecoveredFile),
@@ -309,11 +305,11 @@ impl SqliteUpgrade {
     fn others(&self) -> (Vec<MemberStatus>, Vec<MemberStatus>) {
         let others = self.members.others();
         let (voters, replicas): (Vec<Member>, Vec<Member>) = others.partition(|member| member.is_voter);
-        let chosen = self.observed.get().chosen_instance.clone();
+        let chosen = self.core.observed.get().chosen_instance.clone();
         let other = |member: Member| {
             let is_chosen = !chosen.is_empty() && member.node.instance == chosen;
             let fingerprint = self.members.hello(&member.id).map(|hello| hello.fingerprint);
-            let report = self.raft.network.reports.of(&member.id);
+            let report = self.core.raft.network.reports.of(&member.id);
             let is_damaged = report.as_ref().is_some_and(|report| report.is_damaged);
             MemberStatus {
                 id: member.id,
@@ -334,7 +330,7 @@ impl SqliteUpgrade {
     async fn follow(&self) -> Result<(), Error> {
         let (agreed, is_waiting) = self.agreed();
         if let Some(leader) = self.members.leader().filter(|leader| leader.id != self.members.id())
-            && self.raft.network.attestation.findings().needs_database
+            && self.core.raft.network.attestation.findings().needs_database
             && !is_waiting
         {
             return self.sharing.send(vec![leader.id]).await;

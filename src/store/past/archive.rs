@@ -24,6 +24,7 @@ use super::points::{DatedEntry, TimelineEntry};
 use super::timeline::TimelineState;
 use crate::Error;
 use crate::leadership::role::Leadership;
+use crate::lifecycle::core::Core;
 use crate::statements::consistency::Consistency;
 use crate::statements::proposer::Proposer;
 use crate::transfers::backup::{self, Backups, DatabaseState};
@@ -33,11 +34,9 @@ use rqlite_db::command::{Kind, Saved, Settings, for_archive};
 use rqlite_db::free_pages::FreePages;
 use rqlite_db::past::{Changes, RecentPast};
 use rqlite_db::pin::RunningBackup;
-use rqlite_raft::Raft;
 use rqlite_raft::applied::{Applied, Times};
 use rqlite_raft::convert::{self, log_id};
 use rqlite_raft::machine::{Machine, Pinned};
-use rqlite_raft::observed::Published;
 use rqlite_raft::runs;
 use rqlite_raft::types::proto;
 
@@ -242,9 +241,7 @@ fn release() -> String {
 
 /// The store's side of the log archive: what the archiver reads, and how far it has got.
 pub struct Archive {
-    pub(crate) options: Arc<crate::Options>,
-    pub(crate) raft: Raft,
-    pub(crate) observed: Published,
+    pub(crate) core: Arc<Core>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) consistency: Arc<Consistency>,
@@ -268,7 +265,7 @@ impl Archive {
     pub async fn archive_progress(&self, timeout: Duration) -> Result<ArchiveProgress, Error> {
         let term = self.leadership.term();
         self.unless_alone(self.consistency.log_index(timeout)).await?;
-        let applied = self.raft.machine.call(|machine| machine.applied().clone()).await;
+        let applied = self.core.raft.machine.call(|machine| machine.applied().clone()).await;
         let (timeline, archived) = self.position_or(applied.timeline, applied.archived);
         Ok(ArchiveProgress {
             term,
@@ -283,14 +280,14 @@ impl Archive {
 
     /// Returns the descent of this node's database, or `None` if nothing was ever written to it.
     pub async fn descent(&self) -> Option<Descent> {
-        let descent = self.raft.machine.call(|machine| Descent::of(machine.applied())).await;
+        let descent = self.core.raft.machine.call(|machine| Descent::of(machine.applied())).await;
         // Only the leader of a term may describe it in the object store.
         descent.filter(|descent| !self.is_alone() || descent.applied.term == self.led_term())
     }
 
     /// Returns this node's digest after the entry at `index`, or after a later one, for standbys to compare theirs with.
     pub fn digest_from(&self, index: u64) -> Option<IndexedDigest> {
-        self.raft.network.attestation.first_from(index).filter(|_| self.proposer.applies_all_entries())
+        self.core.raft.network.attestation.first_from(index).filter(|_| self.proposer.applies_all_entries())
     }
 
     /// Replicates that `location` has backups of this cluster.
@@ -316,16 +313,16 @@ impl Archive {
 
     /// Like [`Self::archived`], but all chunks of loads have their data.
     async fn entries(&self, from: u64, upto: u64) -> impl Stream<Item = io::Result<Archived>> + Send + Unpin + use<> {
-        let applied = self.raft.machine.call(|machine| machine.applied().clone()).await;
+        let applied = self.core.raft.machine.call(|machine| machine.applied().clone()).await;
         let discarded = applied.discarded_by_boot.filter(|void| void.index >= from);
         let error =
             discarded.map(|void| Err(io::Error::other(format!("/boot has discarded entries up to {}", void.index))));
         // An empty range makes the stream end after the error.
         let upto = if error.is_some() { 0 } else { upto };
         let skipped: Arc<[u64]> = applied.skipped.into();
-        let purged = self.raft.state().purged().unwrap_or(log_id(0, 0));
-        let here = self.raft.log.archived(from.max(purged.index + 1), upto, skipped.clone());
-        let elsewhere = self.raft.fetch_entries(from, upto, purged);
+        let purged = self.core.raft.state().purged().unwrap_or(log_id(0, 0));
+        let here = self.core.raft.log.archived(from.max(purged.index + 1), upto, skipped.clone());
+        let elsewhere = self.core.raft.fetch_entries(from, upto, purged);
         let elsewhere = elsewhere.map(move |entry| entry.map(|entry| Archived::of(entry, &skipped)));
         stream::iter(error).chain(elsewhere).chain(here)
     }
@@ -340,7 +337,7 @@ impl Archive {
 
     /// Whether this node's log, or another voter's, has the entry at `index` that was proposed in `term`.
     pub async fn has_entry(&self, term: u64, index: u64) -> io::Result<bool> {
-        let purged = self.raft.state().purged();
+        let purged = self.core.raft.state().purged();
         Ok(purged == Some(log_id(term, index)) || self.entry(index).await?.is_some_and(|entry| entry.term == term))
     }
 
@@ -383,18 +380,18 @@ impl Archive {
 
     /// Returns the timeline that this database continues, and the index of its last archived entry.
     pub fn position(&self) -> (String, u64) {
-        let observed = self.observed.get();
+        let observed = self.core.observed.get();
         self.position_or(observed.applied.timeline.clone(), observed.applied.archived)
     }
 
     /// Returns the index of the last entry that has changed the database, or 0.
     pub fn last_change(&self) -> u64 {
-        self.observed.get().applied.last_change.map_or(0, |id| id.index)
+        self.core.observed.get().applied.last_change.map_or(0, |id| id.index)
     }
 
     /// Whether the settings of this node ask for an archive.
     pub fn is_wanted(&self) -> bool {
-        self.options.archives.load(Ordering::Relaxed)
+        self.core.options.archives.load(Ordering::Relaxed)
     }
 
     /// Whether the database has data and is to be archived, but its timeline has no base backup yet.
@@ -404,12 +401,12 @@ impl Archive {
 
     /// Returns a value that changes when the database is written to, or the archive advances.
     pub fn activity(&self) -> [u64; 2] {
-        [self.last_change(), self.observed.get().applied.archived]
+        [self.last_change(), self.core.observed.get().applied.archived]
     }
 
     /// See [`Descent::origin`]. This doesn't wait for the writer.
     pub fn origin(&self) -> Origin {
-        Origin::parse(self.observed.get().applied.origin())
+        Origin::parse(self.core.observed.get().applied.origin())
     }
 
     /// Waits until another task asks for an immediate upload.
@@ -445,8 +442,8 @@ impl Archive {
     /// Records whether this node's reloaded configuration asks for an archive. If it doesn't and this node leads, ends
     /// the archive, so that the nodes stop keeping their logs for it.
     pub async fn set_archives(&self, archives: bool) {
-        self.options.archives.store(archives, Ordering::Relaxed);
-        let has_timeline = || !self.observed.get().applied.timeline.is_empty();
+        self.core.options.archives.store(archives, Ordering::Relaxed);
+        let has_timeline = || !self.core.observed.get().applied.timeline.is_empty();
         while !archives && self.leadership.is_leader() && has_timeline() {
             let settings = Settings { timeline: Some(String::new()), ..Settings::default() };
             match self.proposer.propose(Kind::Settings(settings)).await {
@@ -460,7 +457,7 @@ impl Archive {
 
     /// Returns the node's recent past: the pages that its recent checkpoints have overwritten.
     pub fn recent_past(&self) -> &Arc<RecentPast> {
-        &self.backups.past
+        &self.core.past
     }
 
     /// Starts a base backup of the leader's database. The caller fills in the fields that only the archive knows, such
@@ -468,14 +465,14 @@ impl Archive {
     pub async fn base_backup(&self, timeout: Duration) -> Result<(BaseBackup, BasePages), Error> {
         let deadline = Instant::now() + timeout;
         self.unless_alone(self.consistency.read_index(timeout)).await?;
-        let past = self.backups.past.clone();
+        let past = self.core.past.clone();
         let with = move |machine: &Machine| (machine.applied().clone(), past.take_changes());
         let (Pinned { pin, .. }, (applied, mut changes), running) = self.backups.pin_with(deadline, with).await?;
 
         let page_size = pin.page_size as u32;
         let page_count = (pin.size / u64::from(page_size)) as u32;
         let listed = pin.clone();
-        let listing = Lane::background(&*self.backups.world.lanes, "backup", ());
+        let listing = Lane::background(&*self.core.world.lanes, "backup", ());
         let free = listing.call(move |()| FreePages::of(&listed)).await.map_err(Error::io("reading the freelist"))?;
         // A page becomes free without being written.
         changes.pages.iter_mut().for_each(|pages| pages.extend(free.all.iter()));
@@ -490,7 +487,7 @@ impl Archive {
 
     /// Starts a base backup of the state right after the load at `index`. Fails if no voter's log has that load any more.
     pub async fn base_backup_of_load(&self, index: u64) -> io::Result<(BaseBackup, BasePages)> {
-        let loads = self.raft.machine.call(|machine| machine.applied().unarchived_loads.clone()).await;
+        let loads = self.core.raft.machine.call(|machine| machine.applied().unarchived_loads.clone()).await;
         let unknown = || io::Error::other("the cluster has no record of that load");
         let load = loads.iter().find(|load| load.index == index).ok_or_else(unknown)?;
         let applied = Applied::decode(&load.applied).map_err(io::Error::other)?;
@@ -514,7 +511,7 @@ impl Archive {
         let began = Instant::now();
         loop {
             let (changed, archived) = {
-                let observed = self.observed.get();
+                let observed = self.core.observed.get();
                 (observed.applied.last_change.map_or(0, |id| id.index), observed.applied.archived)
             };
             let wanted = index.min(changed);

@@ -11,18 +11,18 @@ use tokio::time::Instant;
 use super::course::Narrowed;
 use super::writes::AppliedLog;
 use crate::Error;
+use crate::lifecycle::core::Core;
 use crate::statements::consistency::{Consistency, ReadBasis};
 use crate::statements::execute::check_pragmas;
 use crate::statements::query::{Query, Reads};
 use crate::transfers::backup::{Backup, Backups};
-use crate::transfers::temporaries::Temporaries;
 use crate::transfers::upload::Uploads;
 use rqlite_base::metrics::Metrics;
 use rqlite_base::world::{UnixTime, World};
 use rqlite_db::backup::Format;
 use rqlite_db::current::CurrentDatabase;
 use rqlite_db::database::Paths;
-use rqlite_db::past::{DatabaseFile, RecentPast};
+use rqlite_db::past::DatabaseFile;
 use rqlite_db::query::QueryOptions;
 use rqlite_db::read_memory::Limits;
 use rqlite_db::readers::{PoolLimits, Readers};
@@ -96,11 +96,7 @@ impl RestoredPoint {
 
 /// Opens read-only copies of the database.
 pub struct TimeTravel {
-    pub(crate) world: World,
-    pub(crate) options: Arc<crate::Options>,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) past: Arc<RecentPast>,
-    pub(crate) temporaries: Arc<Temporaries>,
+    pub(crate) core: Arc<Core>,
     pub(crate) consistency: Arc<Consistency>,
     pub(crate) backups: Arc<Backups>,
     pub(crate) log: Arc<AppliedLog>,
@@ -118,10 +114,10 @@ impl TimeTravel {
         file: &DatabaseFile,
         point: RestoredPoint,
     ) -> Result<DatabaseCopy, Error> {
-        let PoolLimits { memory: Limits { together, alone }, .. } = self.options.readers;
+        let PoolLimits { memory: Limits { together, alone }, .. } = self.core.options.readers;
         let memory = Limits { together: together / MEMORY_PART, alone: alone / MEMORY_PART };
-        let bounds = PoolLimits { readers: READERS, memory, ..self.options.readers };
-        DatabaseCopy::open(&self.world, directory, file, point, bounds, self.metrics.clone())
+        let bounds = PoolLimits { readers: READERS, memory, ..self.core.options.readers };
+        DatabaseCopy::open(&self.core.world, directory, file, point, bounds, self.core.metrics.clone())
     }
 
     /// Starts a backup of a copy. With `compress`, it is compressed with gzip.

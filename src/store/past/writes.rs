@@ -5,13 +5,11 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::Error;
+use crate::lifecycle::core::Core;
 use crate::membership::members::Members;
 use rqlite_base::world::UnixTime;
 use rqlite_db::command::writes;
-use rqlite_db::past::RecentPast;
-use rqlite_raft::Raft;
 use rqlite_raft::archive::Archived;
-use rqlite_raft::observed::Published;
 use rqlite_raft::outcomes::Outcomes;
 
 pub use rqlite_raft::outcomes::Outcome;
@@ -32,9 +30,7 @@ pub struct AppliedEnd {
 
 /// Reads the entries that this node has applied.
 pub struct AppliedLog {
-    pub(crate) raft: Raft,
-    pub(crate) past: Arc<RecentPast>,
-    pub(crate) observed: Published,
+    pub(crate) core: Arc<Core>,
     pub(crate) outcomes: Arc<Mutex<Outcomes>>,
     pub(crate) members: Arc<Members>,
 }
@@ -42,7 +38,7 @@ pub struct AppliedLog {
 impl AppliedLog {
     /// Returns the end of what this node has applied. Never waits for the writer.
     pub fn applied_end(&self) -> AppliedEnd {
-        let observed = self.observed.get();
+        let observed = self.core.observed.get();
         let next = observed.last_command.map_or(0, |id| id.index + 1);
         AppliedEnd {
             cluster_id: observed.applied.cluster_id.clone(),
@@ -61,20 +57,20 @@ impl AppliedLog {
 
     /// Like [`AppliedLog::entries_before`], but also returns purged entries that the recent past still keeps.
     pub async fn recent_entries_before(&self, end: u64) -> Result<Vec<Archived>, Error> {
-        self.before(self.past.points().first().map_or(u64::MAX, |oldest| oldest.next), end).await
+        self.before(self.core.past.points().first().map_or(u64::MAX, |oldest| oldest.next), end).await
     }
 
     /// Returns the first entries of `from..=upto` in the archive's format. The entries must be applied, and must follow
     /// a point of the recent past.
     pub(crate) async fn recent_entries_from(&self, from: u64, upto: u64) -> Result<Vec<Archived>, Error> {
-        let entries = self.raft.log.recent_from(from, upto).await.map_err(Error::io("reading the log"))?;
+        let entries = self.core.raft.log.recent_from(from, upto).await.map_err(Error::io("reading the log"))?;
         let skipped = self.members.identity().hello().skipped.into();
         Ok(entries.into_iter().map(|entry| Archived::of(entry, &skipped)).collect())
     }
 
     /// Returns the last entries before `end`. Purged entries are included only from the index `least` on.
     async fn before(&self, least: u64, end: u64) -> Result<Vec<Archived>, Error> {
-        let entries = self.raft.log.recent_before(least, end, READ_BYTES_MAX).await;
+        let entries = self.core.raft.log.recent_before(least, end, READ_BYTES_MAX).await;
         let mut entries = entries.map_err(Error::io("reading the log"))?;
         let skipped = self.members.identity().hello().skipped;
         for entry in entries.iter_mut().filter(|entry| skipped.contains(&entry.index)) {
@@ -112,7 +108,7 @@ impl AppliedLog {
     pub async fn entry_at(&self, time: UnixTime) -> Result<Option<u64>, Error> {
         let mut end = self.applied_end().next;
         // Only the entries between the two points of the recent past that surround `time` have to be read.
-        let points = self.past.points();
+        let points = self.core.past.points();
         let before = points.iter().rposition(|point| point.time <= time);
         end = points.get(before.map_or(0, |before| before + 1)).map_or(end, |after| after.next.min(end));
         let least = before.map(|before| points[before].next);

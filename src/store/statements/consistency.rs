@@ -14,13 +14,10 @@ use super::shared_answer::SharedAnswer;
 use super::standby_reads::StandbyReads;
 use crate::Error;
 use crate::leadership::role::Leadership;
-use crate::upkeep::free_space::FreeSpace;
+use crate::lifecycle::core::Core;
 use rqlite_base::format_version::OLDEST;
-use rqlite_base::metrics::Metrics;
-use rqlite_base::world::{Event, World};
+use rqlite_base::world::Event;
 use rqlite_db::command::{Barrier, Kind};
-use rqlite_raft::Raft;
-use rqlite_raft::observed::Published;
 use rqlite_raft::state::Role;
 use rqlite_raft::types::LogId;
 
@@ -93,11 +90,7 @@ impl From<Unconfirmed> for Error {
 
 /// Decides when this node may answer a read.
 pub struct Consistency {
-    pub(crate) world: World,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) raft: Raft,
-    pub(crate) observed: Published,
-    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) core: Arc<Core>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) proposer: Arc<Proposer>,
     /// The last entry that was committed before this start. Reads are refused until it is applied again, so that
@@ -122,12 +115,12 @@ impl Consistency {
     /// applied again (`docs/design/hazards.md#h22`). A new cluster also needs its first settings, and the backup that
     /// it starts from.
     pub fn is_ready(&self) -> bool {
-        let is_applied = self.raft.state().applied() >= self.ready_at;
+        let is_applied = self.core.raft.state().applied() >= self.ready_at;
         is_applied
             && self.standby.borrow().is_none_or(|reads| reads.are_allowed)
             && !self.awaits_settings()
             && !self.awaits_backup()
-            && self.observed.get().database.may_serve_reads()
+            && self.core.observed.get().database.may_serve_reads()
     }
 
     /// Whether this node follows the log archive of another cluster, and belongs to none.
@@ -144,19 +137,19 @@ impl Consistency {
     /// raise the format version of old data.
     fn awaits_settings(&self) -> bool {
         let (is_new, is_old) = {
-            let observed = self.observed.get();
+            let observed = self.core.observed.get();
             let applied = &observed.applied;
             (applied.cluster_id.is_empty(), applied.format_version < OLDEST && observed.database.is_current())
         };
         // A damaged database or a full disk prevents the raise. Reads go on then, so that the data can be saved.
-        (is_new || is_old && !self.free_space.is_full()) && self.leadership.is_leader()
+        (is_new || is_old && !self.core.free_space.is_full()) && self.leadership.is_leader()
     }
 
     /// Whether this node leads a cluster that still waits for the backup that it starts from.
     pub fn awaits_backup(&self) -> bool {
         // Ask Raft too: a leader that has lost its quorum for a moment doesn't count as the leader here, but Raft would
         // still accept its writes into the log.
-        let leads = || self.leadership.is_leader() || self.raft.is_leader();
+        let leads = || self.leadership.is_leader() || self.core.raft.is_leader();
         self.awaits_backup.load(Ordering::Relaxed) && !self.was_written() && leads()
     }
 
@@ -170,7 +163,7 @@ impl Consistency {
         if self.awaits_backup() {
             return Some(self.recovery.lock().clone());
         }
-        (self.observed.get().applied.times.restored_ms > 0).then(|| "waiting for the leader's database".into())
+        (self.core.observed.get().applied.times.restored_ms > 0).then(|| "waiting for the leader's database".into())
     }
 
     /// Does the same for a follower that hasn't asked its leader yet, and has to go by its own flags.
@@ -220,17 +213,17 @@ impl Consistency {
         let timeout = timeout + 2 * self.leadership.round_trip();
         // Large futures are boxed here and below, so that reads that don't wait don't have to copy them.
         let confirmed = Box::pin(tokio::time::timeout(timeout, confirmation)).await;
-        self.metrics.store.num_verify_leader.increment();
+        self.core.metrics.store.num_verify_leader.increment();
         let confirmed = confirmed.unwrap_or(Err(Unconfirmed::NotLeader));
         confirmed.map_err(|why| {
-            self.metrics.store.num_verify_leader_failed.increment();
+            self.core.metrics.store.num_verify_leader_failed.increment();
             Error::from(why)
         })
     }
 
     /// Fails if the database lacks entries that Raft counts as applied, because this node had to skip them.
     fn check_has_writes(&self) -> Result<(), Error> {
-        if self.observed.get().database.may_serve_reads() { Ok(()) } else { Err(Error::LeaderNotFound) }
+        if self.core.observed.get().database.may_serve_reads() { Ok(()) } else { Err(Error::LeaderNotFound) }
     }
 
     /// Returns the index up to which a node must have applied the log to have everything that was acknowledged before
@@ -238,8 +231,8 @@ impl Consistency {
     /// after it is applied.
     pub fn acknowledged_index(&self) -> u64 {
         // The client is told that an entry is applied before Raft is, so Raft's applied index alone could be too low.
-        let applied = self.observed.get().last_command;
-        let state = self.raft.state();
+        let applied = self.core.observed.get().last_command;
+        let state = self.core.raft.state();
         let is_prepared = state.role() == Role::Leader && self.leadership.lease.was_granted(state.term());
         let last = if is_prepared { applied.max(state.applied()) } else { state.local_committed() };
         last.map_or(0, |id| id.index)
@@ -282,7 +275,7 @@ impl Consistency {
             // After a restart, the node becomes ready a moment after the cluster has a leader, so waiting is
             // worthwhile.
             let waiting = async {
-                let _ = self.raft.wait_applied(self.ready_at.map(|last| last.index), timeout).await;
+                let _ = self.core.raft.wait_applied(self.ready_at.map(|last| last.index), timeout).await;
                 while self.awaits_settings() {
                     sleep(SETTINGS_POLL_INTERVAL).await;
                 }
@@ -296,7 +289,7 @@ impl Consistency {
         match level {
             ConsistencyLevel::None => Ok(ReadBasis::Own),
             // Raft has stopped, so it can confirm nothing. A valid lease then means that this node is the only voter.
-            _ if self.free_space.is_full() => {
+            _ if self.core.free_space.is_full() => {
                 self.leadership.read_lease_term().map(ReadBasis::Lease).ok_or(Error::LeaderNotFound)
             }
             ConsistencyLevel::Auto if self.leadership.is_read_replica() => Ok(ReadBasis::Own),
@@ -310,7 +303,7 @@ impl Consistency {
             ConsistencyLevel::Strong => {
                 let index = self.barrier().await?;
                 self.check_has_writes()?;
-                self.strong_read_term.store(self.raft.state().term(), Ordering::Relaxed);
+                self.strong_read_term.store(self.core.raft.state().term(), Ordering::Relaxed);
                 Ok(ReadBasis::Entry { index, term })
             }
         }
@@ -326,7 +319,7 @@ impl Consistency {
         // Check the last entry of the log too, not only the last applied change. Readers can see the first statements
         // of an entry before the node records that the entry is applied.
         if let ReadBasis::Quorum(term) | ReadBasis::Entry { term, .. } = basis
-            && is_too_new(self.raft.log.last().max(self.observed.get().applied.last_change), term)
+            && is_too_new(self.core.raft.log.last().max(self.core.observed.get().applied.last_change), term)
         {
             return Err(Error::LeaderNotFound);
         }
@@ -334,30 +327,30 @@ impl Consistency {
         if self.leadership.read_lease_term() == Some(term) {
             return Ok(());
         }
-        self.world.chaos.note(Event::ReadAfterLeaseExpiry);
+        self.core.world.chaos.note(Event::ReadAfterLeaseExpiry);
         self.read_index(CONFIRM_TIMEOUT).await?;
         // In a new term, another node may have led in between.
-        if self.raft.state().term() == term { Ok(()) } else { Err(Error::LeaderNotFound) }
+        if self.core.raft.state().term() == term { Ok(()) } else { Err(Error::LeaderNotFound) }
     }
 
     /// Whether anything was ever written to the database.
     pub fn was_written(&self) -> bool {
-        self.observed.get().applied.last_change.is_some()
+        self.core.observed.get().applied.last_change.is_some()
     }
 
     /// Waits until everything up to `index` is applied here. Returns false if that takes longer than `timeout`.
     pub async fn catch_up(&self, index: u64, timeout: Duration) -> bool {
-        self.raft.wait_applied(Some(index), timeout).await.is_ok()
+        self.core.raft.wait_applied(Some(index), timeout).await.is_ok()
     }
 
     /// Returns the index of the last entry that this node has applied.
     pub(crate) fn applied_index(&self) -> u64 {
-        self.raft.state().applied().map_or(0, |id| id.index)
+        self.core.raft.state().applied().map_or(0, |id| id.index)
     }
 
     /// Returns the index of the last entry that this node knows to be committed.
     pub fn commit_index(&self) -> u64 {
-        self.raft.state().local_committed().map_or(0, |id| id.index)
+        self.core.raft.state().local_committed().map_or(0, |id| id.index)
     }
 }
 
@@ -373,10 +366,10 @@ async fn confirm(leadership: Arc<Leadership>) -> Result<(), Unconfirmed> {
     // A leader acknowledges only writes that it has applied. It can thus lack only writes that earlier leaders have
     // acknowledged, and only until it has caught up in its new term, which is when its lease is granted.
     let has_everything = |term| leadership.lease.was_granted(term);
-    let confirmed = leadership.raft.confirm_leadership(has_everything);
+    let confirmed = leadership.core.raft.confirm_leadership(has_everything);
     // The quorum may only be late, for example after a near voter has stopped. A request of an open transaction can't be
     // sent again, so wait as long as a write does.
-    let grace_period = leadership.options.timing.heartbeat_timeout;
+    let grace_period = leadership.core.options.timing.heartbeat_timeout;
     let confirmed = leadership.while_leader_is_known(grace_period, confirmed).await?;
     Ok(confirmed.map_err(Error::from)?)
 }

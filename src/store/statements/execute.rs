@@ -10,18 +10,15 @@ use super::backlog::Shape;
 use super::consistency::Consistency;
 use super::memory;
 use super::proposer::{Proposer, Sender};
+use crate::lifecycle::core::Core;
 use crate::upkeep::damage::Damage;
-use crate::upkeep::free_space::FreeSpace;
 use crate::{Error, Store};
-use rqlite_base::metrics::Metrics;
 use rqlite_base::sql::Pragma;
-use rqlite_base::world::{Lane, World};
 use rqlite_db::command::{Execute, Kind, Statements};
 use rqlite_db::execute::Executed;
 use rqlite_db::pragmas::sets_what_always_holds;
 use rqlite_db::value::StatementResult;
-use rqlite_raft::machine::{Machine, Response};
-use rqlite_raft::observed::Published;
+use rqlite_raft::machine::Response;
 
 impl Store {
     /// Runs the statements of a request on every node. Returns their results and the index of their entry.
@@ -42,18 +39,14 @@ impl Store {
 
     /// Whether this node leads, and a VACUUM has stopped before its last part.
     pub fn has_unfinished_vacuum(&self) -> bool {
-        let is_unfinished = self.parts.observed.get().is_vacuum_unfinished;
+        let is_unfinished = self.parts.core.observed.get().is_vacuum_unfinished;
         is_unfinished && !self.parts.executor.vacuums.is_running() && self.is_leader()
     }
 }
 
 /// Runs the statements of clients through the log.
 pub(crate) struct Executor {
-    pub(crate) world: World,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) machine: Lane<Machine>,
-    pub(crate) observed: Published,
-    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) core: Arc<Core>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) consistency: Arc<Consistency>,
     pub(crate) damage: Arc<Damage>,
@@ -69,7 +62,7 @@ impl Executor {
         if self.consistency.awaits_backup() || self.damage.is_damaged() {
             return Err(Error::NotReady);
         }
-        if self.free_space.is_full() { Err(Error::DiskLow) } else { Ok(()) }
+        if self.core.free_space.is_full() { Err(Error::DiskLow) } else { Ok(()) }
     }
 
     /// Writes a request to the log, as one entry of this `kind`.
@@ -90,7 +83,7 @@ impl Executor {
         let _turn = self.proposer.write_lock.share_or_fail(sender.busy_timeout).await?;
         let admission = self.proposer.enqueue(Some(Shape::of(&request.statements))).await?;
         let mut limits = self.proposer.limits(request.statements.size(), db_timeout)?;
-        limits.rows_bytes = memory::for_rows(self.proposer.options.memory);
+        limits.rows_bytes = memory::for_rows(self.core.options.memory);
         let proposed = self.proposer.propose_for(sender, kind(request), limits).await?;
         if let Response::Executed(executed) = &proposed.response
             && let Some(cost) =

@@ -49,14 +49,14 @@ impl Consistency {
             return false;
         }
         if let Some(reads) = *self.standby.borrow() {
-            return self.world.clock.now().since(reads.current_at) > freshness.max_age;
+            return self.core.world.clock.now().since(reads.current_at) > freshness.max_age;
         }
         let is_behind = {
-            let state = self.raft.state();
+            let state = self.core.raft.state();
             state.applied() < state.cluster_committed()
         };
         let (proposed_at, applied_at) = {
-            let observed = self.observed.get();
+            let observed = self.core.observed.get();
             (observed.proposed_at, observed.applied_at)
         };
         Age {

@@ -45,7 +45,7 @@ impl Store {
         if let Some(name) = unused_setting(statements.texts()) {
             return Err(Error::Refused(SqlError::lost_pragma(&name).message));
         }
-        let are_enforced = self.parts.observed.get().applied.foreign_keys;
+        let are_enforced = self.parts.core.observed.get().applied.foreign_keys;
         match (is_lost(statements.texts(), enclosure, are_enforced), enclosure) {
             (false, _) => Ok(()),
             (true, Enclosure::Shared) => Err(Error::Refused(PRAGMA_IS_QUEUED.into())),

@@ -12,16 +12,15 @@ use super::backlog::{Admission, Backlog, Load, Shape};
 use super::write_lock::WriteLock;
 use crate::Error;
 use crate::leadership::role::Leadership;
+use crate::lifecycle::core::Core;
 use crate::membership::members::Members;
-use crate::upkeep::free_space::{Allowance, FreeSpace};
+use crate::upkeep::free_space::Allowance;
 use rqlite_base::format_version::OLDEST;
-use rqlite_base::metrics::Metrics;
-use rqlite_base::world::{Event, World};
+use rqlite_base::world::Event;
 use rqlite_db::budget::{STATEMENT_STEPS, STEPS_PER_MS};
 use rqlite_db::command::{Author, Command, Kind, Limits, StreamState};
-use rqlite_raft::Raft;
 use rqlite_raft::consensus::Proposed;
-use rqlite_raft::observed::{DatabaseCondition, Published};
+use rqlite_raft::observed::DatabaseCondition;
 use rqlite_raft::state::Role;
 use rqlite_raft::types::{NodeId, Payload};
 
@@ -36,12 +35,7 @@ const LOG_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Turns commands into log entries, and proposes them.
 pub(crate) struct Proposer {
-    pub(crate) world: World,
-    pub(crate) options: Arc<crate::Options>,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) raft: Raft,
-    pub(crate) observed: Published,
-    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) core: Arc<Core>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
     /// Must be taken before a change of the database is proposed.
@@ -121,14 +115,14 @@ impl Proposer {
             None => None,
         };
         let command = Command { limits: Some(limits), stream, ..self.command(author, kind) };
-        self.metrics.store.num_uncompressed_commands.increment();
+        self.core.metrics.store.num_uncompressed_commands.increment();
         let payload = Payload::from(&command);
         // The command may be large, and the payload holds the same data.
         drop(command);
         // On a busy machine, the leader can lose its quorum for a moment. Keep waiting for one heartbeat timeout,
         // because no other node can be elected before that.
-        let grace_period = self.options.timing.heartbeat_timeout;
-        let (proposing, mut commit) = self.raft.propose(term, payload);
+        let grace_period = self.core.options.timing.heartbeat_timeout;
+        let (proposing, mut commit) = self.core.raft.propose(term, payload);
         // A committed entry only waits for this node's writer, so its answer needs no leader. That wait has a limit,
         // because the disk may hang, and the write queue of another node may be waiting for the answer.
         let deadline = Instant::now() + self.leadership.failover_time();
@@ -139,7 +133,7 @@ impl Proposer {
             Err(_) => {
                 // The entry is in the log and may still be committed, so the error must not be "leader not found".
                 // Clients take that error to mean that the write did not happen, and send it again.
-                self.world.chaos.note(Event::WritePendingAtLeaseExpiry);
+                self.core.world.chaos.note(Event::WritePendingAtLeaseExpiry);
                 Err(Error::LeadershipLost)
             }
         }
@@ -148,8 +142,8 @@ impl Proposer {
     /// Returns a command with the current time, and with a seed that makes it unique.
     pub(crate) fn command(&self, author: Option<&Author>, kind: Kind) -> Command {
         let mut seed = [0; 16];
-        self.world.entropy.fill(&mut seed);
-        let time_ms = self.world.clock.now().as_millis();
+        self.core.world.entropy.fill(&mut seed);
+        let time_ms = self.core.world.clock.now().as_millis();
         Command {
             time_ms,
             seed: seed.to_vec().into(),
@@ -167,8 +161,10 @@ impl Proposer {
     async fn is_prepared(&self) -> bool {
         let began = Instant::now();
         loop {
-            let captures = self.observed.get().applied.captures;
-            if self.applies_all_entries() && self.has_writable_format() && (captures || !self.options.delivers_changes)
+            let captures = self.core.observed.get().applied.captures;
+            if self.applies_all_entries()
+                && self.has_writable_format()
+                && (captures || !self.core.options.delivers_changes)
             {
                 return true;
             }
@@ -182,18 +178,18 @@ impl Proposer {
     /// Whether the cluster's format version is one that this program writes. That of a new cluster, and of the data of
     /// an old release, is lower until the first leader has raised it.
     pub(crate) fn has_writable_format(&self) -> bool {
-        self.observed.get().applied.format_version >= OLDEST
+        self.core.observed.get().applied.format_version >= OLDEST
     }
 
     /// Whether this node applies every entry: it has the SQLite that the cluster requires, and has skipped no entry.
     pub(crate) fn applies_all_entries(&self) -> bool {
-        let observed = self.observed.get();
+        let observed = self.core.observed.get();
         observed.applied.fingerprint == self.members.identity().fingerprint() && observed.database.is_current()
     }
 
     /// Whether this node skips entries only because it has abandoned its corrupt database.
     pub(crate) fn has_only_abandoned(&self) -> bool {
-        let observed = self.observed.get();
+        let observed = self.core.observed.get();
         let ours = self.members.identity().fingerprint();
         matches!(observed.database, DatabaseCondition::Abandoned { .. })
             && observed.applied.fingerprint == ours
@@ -211,34 +207,34 @@ impl Proposer {
     }
 
     fn load(&self) -> Load {
-        let last = self.raft.log.last().map_or(0, |id| id.index);
-        let state = self.raft.state();
+        let last = self.core.raft.log.last().map_or(0, |id| id.index);
+        let state = self.core.raft.state();
         // Raft's role doesn't change while a hung disk keeps this node from storing the next term.
         if state.role() != Role::Leader || self.leadership.lease.is_given_up(state.term()) {
             // The write is about to be refused, and sent to the next leader.
             return Load::default();
         }
         let applied = state.applied().map_or(0, |id| id.index);
-        Load { entries: last.saturating_sub(applied), apply_time: self.raft.apply_time() }
+        Load { entries: last.saturating_sub(applied), apply_time: self.core.raft.apply_time() }
     }
 
     /// Estimates how long a new entry takes to be committed. The factor is two, because the entry may have to wait for
     /// the previous round trip and fsync before its own.
     fn commit_time(&self) -> Duration {
-        2 * (self.leadership.round_trip() + self.raft.log.disk_speed().syncs.last())
+        2 * (self.leadership.round_trip() + self.core.raft.log.disk_speed().syncs.last())
     }
 
     async fn wait_for_disk(&self) -> Result<(), Error> {
-        if self.raft.log.accepts_writes() {
+        if self.core.raft.log.accepts_writes() {
             return Ok(());
         }
-        self.world.chaos.note(Event::WriteWaitedForLog);
+        self.core.world.chaos.note(Event::WriteWaitedForLog);
         let accepted = async {
-            while !self.raft.log.accepts_writes() {
+            while !self.core.raft.log.accepts_writes() {
                 sleep(LOG_POLL_INTERVAL).await;
             }
         };
-        let longest = Some(self.options.timing.apply_timeout).filter(|longest| !longest.is_zero());
+        let longest = Some(self.core.options.timing.apply_timeout).filter(|longest| !longest.is_zero());
         timeout(longest.unwrap_or(Duration::MAX), accepted).await.map_err(|_| Error::EnqueueTimeout)
     }
 
@@ -247,7 +243,7 @@ impl Proposer {
         let request_steps = db_timeout.map_or(0, |timeout| (timeout.as_millis() as u64).max(1) * STEPS_PER_MS);
         let Allowance { max_bytes, growth_bytes } = self.allowance()?;
         if size > LARGE_REQUEST_BYTES {
-            self.free_space.ensure_free(size as u64).map_err(|_| Error::DiskLow)?;
+            self.core.free_space.ensure_free(size as u64).map_err(|_| Error::DiskLow)?;
         }
         Ok(Limits { request_steps, max_bytes, growth_bytes, ..self.statement_limits() })
     }
@@ -257,7 +253,7 @@ impl Proposer {
         Limits {
             statement_steps: STATEMENT_STEPS,
             statement_bytes: self.statement_bytes(),
-            local_time: self.period.present(&*self.world.clock),
+            local_time: self.period.present(&*self.core.world.clock),
             ..Limits::default()
         }
     }
@@ -270,19 +266,19 @@ impl Proposer {
 
     /// Returns how much disk space an entry may take.
     pub(crate) fn allowance(&self) -> Result<Allowance, Error> {
-        let free_bytes = |voter: &NodeId| Some(self.raft.network.reports.of(voter.as_str())?.free_bytes);
-        let others = self.raft.state().voters().filter_map(free_bytes).filter(|bytes| *bytes > 0).min();
-        self.free_space.allowance(others)
+        let free_bytes = |voter: &NodeId| Some(self.core.raft.network.reports.of(voter.as_str())?.free_bytes);
+        let others = self.core.raft.state().voters().filter_map(free_bytes).filter(|bytes| *bytes > 0).min();
+        self.core.free_space.allowance(others)
     }
 
     /// Returns how much memory every voter has for preparing a statement.
     pub(crate) fn preparing_bytes(&self) -> usize {
-        super::memory::for_preparing(self.statement_bytes(), self.options.memory)
+        super::memory::for_preparing(self.statement_bytes(), self.core.options.memory)
     }
 
     /// Returns how much memory each statement of a new entry may hold. 0 stands for a fixed limit, until the
     /// voters have agreed on one.
     pub(crate) fn statement_bytes(&self) -> u64 {
-        self.observed.get().applied.statement_bytes
+        self.core.observed.get().applied.statement_bytes
     }
 }

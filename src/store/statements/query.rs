@@ -59,9 +59,9 @@ impl Store {
         let options = QueryOptions {
             stream,
             keeps_state,
-            ..QueryOptions::new(query.transaction, deadline, self.parts.metrics.clone())
+            ..QueryOptions::new(query.transaction, deadline, self.parts.core.metrics.clone())
         };
-        let reading = self.parts.readers.open(query.statements, options).await.ok_or(Error::TooBusy)?;
+        let reading = self.parts.core.readers.open(query.statements, options).await.ok_or(Error::TooBusy)?;
         Ok(Reads { reading, basis })
     }
 

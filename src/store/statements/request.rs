@@ -27,7 +27,7 @@ impl Store {
     /// the leader's schema may be newer. A standby has no leader, and reports the statement's error itself.
     pub async fn classify(&self, statements: Statements) -> Result<Classified, Error> {
         check_pragmas(&statements)?;
-        let (statements, classes) = self.parts.readers.classify(statements).await.ok_or(Error::TooBusy)?;
+        let (statements, classes) = self.parts.core.readers.classify(statements).await.ok_or(Error::TooBusy)?;
         let reads_only =
             classes?.iter().all(|class| matches!(class, Ok(Class::Read)) || class.is_err() && self.is_standby());
         Ok(Classified { statements, reads_only })
@@ -35,7 +35,7 @@ impl Store {
 
     /// Whether a statement would write, with this node's schema.
     pub async fn has_write(&self, statements: Statements) -> Result<bool, Error> {
-        let (_, classes) = self.parts.readers.classify(statements).await.ok_or(Error::TooBusy)?;
+        let (_, classes) = self.parts.core.readers.classify(statements).await.ok_or(Error::TooBusy)?;
         Ok(classes?.iter().any(|class| matches!(class, Ok(Class::Write))))
     }
 
@@ -57,7 +57,7 @@ impl Store {
 
     /// Returns SQLite's error for each statement that can't be prepared with the current schema. Nothing is run.
     pub async fn analyze(&self, statements: Statements) -> Result<(Statements, Vec<Option<String>>), Error> {
-        let (statements, classes) = self.parts.readers.classify(statements).await.ok_or(Error::TooBusy)?;
+        let (statements, classes) = self.parts.core.readers.classify(statements).await.ok_or(Error::TooBusy)?;
         let errors = classes?.into_iter().map(|class| class.err().map(|error| error.message)).collect();
         Ok((statements, errors))
     }

@@ -20,7 +20,7 @@ impl Store {
     /// Whether the cluster enforces foreign keys in requests that don't come from a stream.
     pub async fn has_foreign_keys(&self) -> Result<bool, Error> {
         self.parts.consistency.wait_until_readable(ConsistencyLevel::None, READ_TIMEOUT).await?;
-        Ok(self.parts.observed.get().applied.foreign_keys)
+        Ok(self.parts.core.observed.get().applied.foreign_keys)
     }
 
     /// Whether a new stream enforces foreign keys.
@@ -30,7 +30,7 @@ impl Store {
 
     /// Returns a new, empty share of the memory for reads.
     pub fn read_memory(&self) -> Arc<Share> {
-        self.parts.readers.memory()
+        self.parts.core.readers.memory()
     }
 
     /// Checks that no entry from the index `from` on belongs to this request of a stream. Returns the term for which
@@ -41,7 +41,7 @@ impl Store {
         let term = parts.leadership.term();
         // After this wait, each entry of an earlier term is either applied here, or never will be.
         parts.consistency.wait_until_readable(ConsistencyLevel::Weak, READ_TIMEOUT).await?;
-        let since = parts.world.clock.now().saturating_sub(REPEAT_WINDOW);
+        let since = parts.core.world.clock.now().saturating_sub(REPEAT_WINDOW);
         Ok((!parts.log.has_request(request, from, since).await?).then_some(term))
     }
 

@@ -13,20 +13,17 @@ use super::write_lock::Hold;
 use crate::Error;
 use crate::leadership::gate::Pass;
 use crate::leadership::role::Leadership;
+use crate::lifecycle::core::Core;
 use crate::past::writes::{AppliedLog, Outcome};
 use crate::upkeep::damage::Damage;
-use crate::upkeep::free_space::FreeSpace;
-use rqlite_base::world::World;
 use rqlite_db::SqlError;
 use rqlite_db::command::writes::Write;
 use rqlite_db::command::{self, Author, Kind, RowCounts, Step, StreamState};
 use rqlite_db::execute::Executed;
 use rqlite_db::read_memory::Share;
-use rqlite_db::readers::Readers;
 use rqlite_db::session::{AbortReason, Description, Session, SessionOptions, Start, StepResponse, Stepped};
 use rqlite_db::stream_settings::BUSY_TIMEOUT;
 use rqlite_raft::machine::Response;
-use rqlite_raft::observed::Published;
 
 /// How long a new transaction waits until this node is allowed to answer reads.
 pub(crate) const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -112,10 +109,7 @@ fn mark(seed: &[u8]) -> u64 {
 
 /// Begins and commits interactive transactions.
 pub struct Transactions {
-    pub(crate) world: World,
-    pub(crate) readers: Readers,
-    pub(crate) observed: Published,
-    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) core: Arc<Core>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) consistency: Arc<Consistency>,
@@ -149,12 +143,18 @@ impl Transactions {
         self.consistency.wait_until_readable(ConsistencyLevel::Weak, READ_TIMEOUT).await?;
         let term = self.leadership.term();
         let mut seed = [0; 16];
-        self.world.entropy.fill(&mut seed);
+        self.core.world.entropy.fill(&mut seed);
         let limits = self.proposer.statement_limits();
         let start = Start { foreign_keys: stream.foreign_keys, stream: Some(stream) };
         let reserves_rowids = locking == Locking::Never;
-        let session =
-            self.readers.begin(SessionOptions { time_ms: self.now_ms(), seed, limits, start, reserves_rowids, memory });
+        let session = self.core.readers.begin(SessionOptions {
+            time_ms: self.now_ms(),
+            seed,
+            limits,
+            start,
+            reserves_rowids,
+            memory,
+        });
         Ok(Transaction {
             transactions: self.clone(),
             session,
@@ -180,7 +180,7 @@ impl Transactions {
     }
 
     fn now_ms(&self) -> u64 {
-        self.world.clock.now().as_millis()
+        self.core.world.clock.now().as_millis()
     }
 
     /// Looks up the outcome of a transaction that isn't open on this node. Only the leader can do this.
@@ -209,12 +209,12 @@ impl Transactions {
             }
         }
         // On a full disk, the strong read wrote no barrier entry, and the next start may apply more of the log.
-        Ok(if self.free_space.is_full() { TransactionOutcome::Unknown } else { TransactionOutcome::Aborted })
+        Ok(if self.core.free_space.is_full() { TransactionOutcome::Unknown } else { TransactionOutcome::Aborted })
     }
 
     /// Returns the index of the last entry that has changed the database, and whose changes readers can see.
     fn last_change(&self) -> u64 {
-        self.observed.get().applied.last_change.map_or(0, |id| id.index)
+        self.core.observed.get().applied.last_change.map_or(0, |id| id.index)
     }
 
     /// Writes a transaction that began in `term` to the log.
@@ -224,7 +224,7 @@ impl Transactions {
         transaction: command::Transaction,
         term: u64,
     ) -> Result<Executed, Error> {
-        if self.free_space.is_full() {
+        if self.core.free_space.is_full() {
             return Err(Error::DiskLow);
         }
         if self.damage.is_damaged() {

@@ -13,19 +13,16 @@ use futures::{Stream, TryStreamExt};
 use tokio::time::Instant;
 
 use self::gzip::Gzip;
-use super::temporaries::Temporaries;
 use crate::leadership::role::Leadership;
-use crate::lifecycle::fatal::Fatal;
+use crate::lifecycle::core::Core;
 use crate::points::EntryId;
 use crate::statements::consistency::{Consistency, is_too_new};
 use crate::upkeep::checkpoint::Checkpointer;
-use crate::upkeep::free_space::FreeSpace;
 use crate::{Error, Store};
 use rqlite_base::world::{Lane, World};
 use rqlite_db::backup::{BackupDigest, Format, Piece, Producer, Spool};
 use rqlite_db::check::{self, CheckError};
-use rqlite_db::database::Paths;
-use rqlite_db::past::{DatabaseFile, RecentPast};
+use rqlite_db::past::DatabaseFile;
 use rqlite_db::pin::{FilePin, Pins, RunningBackup};
 use rqlite_db::temporary::is_temporary;
 use rqlite_raft::applied::Applied;
@@ -46,7 +43,7 @@ const SPACE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// also ends backups whose clients have stopped reading. Once the database has data, removes what interrupted
 /// recoveries have left. Never returns.
 pub async fn watch(store: Store) {
-    let Backups { world, paths, machine, past, .. } = &**store.backups();
+    let Core { world, paths, raft, past, .. } = &*store.parts.core;
     let mut recoveries = Some(AttemptFiles::all(&world.disk, paths));
     loop {
         tokio::time::sleep(SPACE_CHECK_INTERVAL).await;
@@ -57,7 +54,7 @@ pub async fn watch(store: Store) {
             let past = past.clone();
             Lane::background(&*world.lanes, "spool", ()).call(move |()| past.trim()).await;
         }
-        let pins = machine.call(|machine| machine.pins().clone()).await;
+        let pins = raft.machine.call(|machine| machine.pins().clone()).await;
         if !pins.is_empty() {
             let disk = world.disk.clone();
             let directory = paths.temporary();
@@ -119,14 +116,8 @@ pub struct Backup {
 
 /// Starts backups, and ends them when the node stops.
 pub struct Backups {
-    pub(crate) world: World,
-    pub(crate) paths: Paths,
-    pub(crate) machine: Lane<Machine>,
+    pub(crate) core: Arc<Core>,
     pub(crate) pins: Pins,
-    pub(crate) past: Arc<RecentPast>,
-    pub(crate) fatal: Fatal,
-    pub(crate) free_space: Arc<FreeSpace>,
-    pub(crate) temporaries: Arc<Temporaries>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) consistency: Arc<Consistency>,
     pub(crate) checkpointer: Arc<Checkpointer>,
@@ -157,8 +148,8 @@ impl Backups {
         if term.is_some_and(|term| is_too_new(applied.last_change, term)) {
             return Err(Error::LeadershipLost);
         }
-        let producer = self.producer(&self.world, pin, options.format).await?;
-        let backup = Backup::new(self, &self.world, producer, options.compress, running);
+        let producer = self.producer(&self.core.world, pin, options.format).await?;
+        let backup = Backup::new(self, &self.core.world, producer, options.compress, running);
         Ok(Backup { index: index.unwrap_or(0), term, ..backup })
     }
 
@@ -172,7 +163,7 @@ impl Backups {
         compress: bool,
     ) -> Result<Backup, Error> {
         let running = self.pins.begin_backup();
-        let world = DatabaseFile::world(&self.world, [&file]);
+        let world = DatabaseFile::world(&self.core.world, [&file]);
         let disk = world.disk.clone();
         let opener = Lane::background(&*world.lanes, "backup", ());
         // The pin belongs to a separate `Pins`, so that the node's checkpoints save no pages for it.
@@ -190,8 +181,8 @@ impl Backups {
         let (Pinned { pin, index }, applied, running) = self.pin_main_file(deadline).await?;
         let Some(state) = state(&applied) else { return Ok(None) };
         let checked = self.check(pin.clone(), checks_all).await?;
-        let producer = self.producer(&self.world, pin, options.format).await?;
-        let backup = Backup::new(self, &self.world, producer, options.compress, running);
+        let producer = self.producer(&self.core.world, pin, options.format).await?;
+        let backup = Backup::new(self, &self.core.world, producer, options.compress, running);
         let seal = backup.lane.call(Producer::digest).await.map_err(Error::io("backup"))?;
         Ok(Some(SealedBackup { state, seal, checked, backup: Backup { index: index.unwrap_or(0), term, ..backup } }))
     }
@@ -202,7 +193,7 @@ impl Backups {
     ///
     /// With `checks_all`, returns the outcome of the whole check. A wrong index doesn't prevent a backup.
     async fn check(&self, pin: Arc<FilePin>, checks_all: bool) -> Result<Option<Result<(), String>>, Error> {
-        let lane = Lane::background(&*self.world.lanes, "check", ());
+        let lane = Lane::background(&*self.core.world.lanes, "check", ());
         let checking = lane.call_cancellable(move |()| {
             let checked = match checks_all.then(|| check::check_pin(&pin)) {
                 Some(Ok(())) => return Ok(Some(Ok(()))),
@@ -218,22 +209,22 @@ impl Backups {
     /// that can't be sent yet.
     pub async fn spool(&self, pieces: impl Stream<Item = io::Result<Bytes>>) -> io::Result<Backup> {
         let running = self.pins.begin_backup();
-        let disk = self.world.disk.clone();
-        let path = self.temporaries.path("backup");
-        let lane = Lane::background(&*self.world.lanes, "backup", ());
+        let disk = self.core.world.disk.clone();
+        let path = self.core.temporaries.path("backup");
+        let lane = Lane::background(&*self.core.world.lanes, "backup", ());
         let mut spool = lane.call(move |()| Spool::create(&disk, path)).await?;
         let mut pieces = std::pin::pin!(pieces);
         while let Some(piece) = pieces.try_next().await? {
             running.check_not_stopping()?;
             spool = lane.call(move |()| spool.append(&piece).map(|()| spool)).await?;
         }
-        Ok(Backup::new(self, &self.world, spool.into(), false, running))
+        Ok(Backup::new(self, &self.core.world, spool.into(), false, running))
     }
 
     /// Returns the state of the leader's database, or `None` if nothing was ever written.
     pub async fn state(&self, timeout: Duration) -> Result<Option<DatabaseState>, Error> {
         self.consistency.log_index(timeout).await?;
-        let applied = self.machine.call(|machine| machine.applied().clone()).await;
+        let applied = self.core.raft.machine.call(|machine| machine.applied().clone()).await;
         Ok(state(&applied))
     }
 
@@ -242,7 +233,7 @@ impl Backups {
     pub(crate) async fn end_backups(&self) {
         self.pins.close();
         // Don't wait for this job, because a long statement may still be running on the writer's lane.
-        self.machine.submit(|machine| machine.pins().end_all());
+        self.core.raft.machine.submit(|machine| machine.pins().end_all());
         let began = Instant::now();
         while !self.pins.have_no_backups() && began.elapsed() < END_TIMEOUT {
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -254,8 +245,8 @@ impl Backups {
     /// If the last checkpoint didn't finish (`is_clean` is false), also removes the file that names the entries being
     /// applied. Otherwise the next start would suspect those entries of having crashed the process.
     pub(crate) async fn remove_copies(&self, is_clean: bool) {
-        let disk = self.world.disk.clone();
-        let paths = self.paths.clone();
+        let disk = self.core.world.disk.clone();
+        let paths = self.core.paths.clone();
         let remove = move |(): &mut ()| {
             let directory = paths.temporary();
             for name in disk.list(&directory).unwrap_or_default() {
@@ -268,17 +259,17 @@ impl Backups {
                 let _ = disk.remove(&paths.applying());
             }
         };
-        Lane::start(&*self.world.lanes, "spool", ()).call(remove).await;
+        Lane::start(&*self.core.world.lanes, "spool", ()).call(remove).await;
     }
 
     /// Returns a path for a copy of `size` bytes, if the disk has room for it.
     pub fn path_for_copy(&self, size: u64) -> Option<PathBuf> {
-        self.free_space.ensure_free(size.saturating_mul(2)).is_ok().then(|| self.temporaries.path("backup"))
+        self.core.free_space.ensure_free(size.saturating_mul(2)).is_ok().then(|| self.core.temporaries.path("backup"))
     }
 
     async fn producer(&self, world: &World, pin: Arc<FilePin>, format: Format) -> Result<Producer, Error> {
-        let disk = self.world.disk.clone();
-        let copy = self.temporaries.path("backup");
+        let disk = self.core.world.disk.clone();
+        let copy = self.core.temporaries.path("backup");
         let opener = Lane::background(&*world.lanes, "backup", ());
         let started = opener.call_cancellable(move |_| Producer::start(pin, &format, &disk, copy)).await;
         started.map_err(|error| match error.kind() {
@@ -308,16 +299,16 @@ impl Backups {
         loop {
             running.check_not_stopping().map_err(|error| Error::Stopped(error.to_string()))?;
             let with = with.clone();
-            let pinned = self.machine.call(move |machine| {
+            let pinned = self.core.raft.machine.call(move |machine| {
                 let pinned = machine.pin_if_quick(checkpoints)?;
                 Ok(pinned.map(|pinned| pinned.map(|pin| (pin, with(machine)))))
             });
-            let refused = match pinned.await.map_err(|fault| self.fatal.stop(fault))? {
+            let refused = match pinned.await.map_err(|fault| self.core.fatal.stop(fault))? {
                 Some(Ok((pin, found))) => return Ok((pin, found, running)),
                 Some(Err(refused)) => refused,
                 None => {
                     checkpoints += 1;
-                    match self.checkpointer.attempt().await.map_err(|fault| self.fatal.stop(fault))? {
+                    match self.checkpointer.attempt().await.map_err(|fault| self.core.fatal.stop(fault))? {
                         Checkpoint::Clean(_) => continue,
                         refused => refused,
                     }
@@ -362,8 +353,8 @@ impl Backup {
             size: producer.size().filter(|_| !compress),
             read_bytes: 0,
             lane: Lane::background(&*world.lanes, "backup", producer),
-            gzip: compress.then(|| gzip(&backups.world)),
-            world: backups.world.clone(),
+            gzip: compress.then(|| gzip(&backups.core.world)),
+            world: backups.core.world.clone(),
             consistency: backups.consistency.clone(),
             term: None,
             is_done: false,

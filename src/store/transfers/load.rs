@@ -19,11 +19,10 @@ use futures::{Stream, StreamExt, TryFutureExt};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::temporaries::Temporaries;
 use super::upload::{CHUNK_SIZE, Copies, Received, Uploads};
 use crate::Error;
 use crate::leadership::role::Leadership;
-use crate::lifecycle::fatal::Fatal;
+use crate::lifecycle::core::Core;
 use crate::membership::members::Members;
 
 use crate::past::archive::Archive;
@@ -33,18 +32,16 @@ use crate::upkeep::checkpoint::{Checkpointer, Purge};
 use crate::upkeep::damage::Damage;
 use rqlite_base::sql::dump::TextEncoding;
 use rqlite_base::world::lanes::result_of;
-use rqlite_base::world::{Event, File, Lane, Open, World, spawn};
+use rqlite_base::world::{Event, File, Lane, Open, spawn};
 use rqlite_db::command::{Author, Kind, Limits, LoadAbort, LoadBegin, LoadChunk, LoadCommit, LoadContent};
 use rqlite_db::execute::Executed;
-use rqlite_db::readers::Readers;
 use rqlite_db::temporary::TemporaryFile;
 use rqlite_db::value::StatementResult;
-use rqlite_raft::Raft;
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::load::Spool;
 use rqlite_raft::log::CHUNK_BYTES;
 use rqlite_raft::machine::{Refusal, Response};
-use rqlite_raft::observed::{DatabaseCondition, Published};
+use rqlite_raft::observed::DatabaseCondition;
 use rqlite_raft::types::Payload;
 
 pub use restore::{Attempt, Provenance};
@@ -99,12 +96,7 @@ pub struct Loaded {
 
 /// Replaces the database with a file, or runs SQL text, for one client.
 pub struct Loads {
-    pub(crate) world: World,
-    pub(crate) raft: Raft,
-    pub(crate) readers: Readers,
-    pub(crate) observed: Published,
-    pub(crate) fatal: Fatal,
-    pub(crate) temporaries: Arc<Temporaries>,
+    pub(crate) core: Arc<Core>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
     pub(crate) proposer: Arc<Proposer>,
@@ -149,7 +141,7 @@ impl Loads {
             return Err(Error::LeaderNotFound);
         }
         let permit = Arc::new(permit);
-        let file = self.temporaries.file("upload");
+        let file = self.core.temporaries.file("upload");
         let path = file.path().to_path_buf();
         let Some(received) = self.uploads.receive(body, announced, Copies::AlsoInLog, path).await? else {
             return Err(Error::InvalidData(EMPTY_BODY.into()));
@@ -180,15 +172,12 @@ impl Loads {
     /// from the text, and all nodes just swap that file in. Otherwise each node would be blocked while it runs the text
     /// (`docs/design/hazards.md#h24`).
     async fn prepare_text(&self, text: &TemporaryFile, received: &mut Received) -> Result<Option<Built>, Error> {
-        let is_long = received.length >= BUILD_BYTES_MIN || self.world.chaos.should_inject("text load as a file");
+        let is_long = received.length >= BUILD_BYTES_MIN || self.core.world.chaos.should_inject("text load as a file");
         // Text that sets a database encoding other than UTF-8 also needs a new file, because the encoding of an
         // existing database can't be changed.
         let since = if is_long || received.text_encoding != TextEncoding::Utf8 {
-            self.raft
-                .machine
-                .call(|machine| machine.last_change_if_empty())
-                .await
-                .map_err(|fault| self.fatal.stop(fault))?
+            let since = self.core.raft.machine.call(|machine| machine.last_change_if_empty()).await;
+            since.map_err(|fault| self.core.fatal.stop(fault))?
         } else {
             None
         };
@@ -231,7 +220,8 @@ impl Loads {
         // A commit with `unchanged_since` can be refused. It would then repair nothing, and leave no state to back up.
         let is_replacement = received.content == LoadContent::Database && unchanged_since.is_none();
         received.is_archived_as_base = is_replacement
-            && (received.length >= BASE_BACKUP_BYTES || self.world.chaos.should_inject("history: a load as a base"));
+            && (received.length >= BASE_BACKUP_BYTES
+                || self.core.world.chaos.should_inject("history: a load as a base"));
         let load_id = self.stage(file, &received).await?;
         let next_change_after_repair = self.next_change_if_abandoned().filter(|_| is_replacement);
         if next_change_after_repair.is_some() && self.damage.has_sound_voter() {
@@ -244,7 +234,7 @@ impl Loads {
 
     /// If this node has abandoned its database, returns the number of the next change that it would capture.
     fn next_change_if_abandoned(&self) -> Option<u64> {
-        let observed = self.observed.get();
+        let observed = self.core.observed.get();
         matches!(observed.database, DatabaseCondition::Abandoned { .. }).then_some(observed.applied.changes)
     }
 
@@ -252,9 +242,9 @@ impl Loads {
     /// or abort the load.
     pub(crate) async fn stage(&self, file: TemporaryFile, received: &Received) -> Result<u64, Error> {
         let size = received.length;
-        let id = self.world.entropy.next_u64();
+        let id = self.core.world.entropy.next_u64();
         let path = file.path().to_path_buf();
-        self.raft.machine.call(move |machine| machine.add_spool(Spool { id, file })).await;
+        self.core.raft.machine.call(move |machine| machine.add_spool(Spool { id, file })).await;
         let begin = Kind::LoadBegin(LoadBegin { size, spool: id, content: received.content.into() });
         let answer = match self.propose(begin).await {
             Ok(Proposed { index, response: Response::Done }) => self.send(index, path, received).await.map(|()| index),
@@ -265,7 +255,7 @@ impl Loads {
             Err(error) => Err(error),
         };
         if answer.is_err() {
-            self.raft.machine.call(move |machine| machine.forget_spool(id)).await;
+            self.core.raft.machine.call(move |machine| machine.forget_spool(id)).await;
         }
         answer
     }
@@ -278,9 +268,10 @@ impl Loads {
         // If this node can't accept the file, the load must fail before the commit. The file is valid, so the cause
         // would be a problem of this node. The local and the remote checks run concurrently, so that all nodes fsync
         // their files at the same time.
-        let index = self.raft.machine.call(|machine| machine.applied().last_applied.map_or(0, |id| id.index)).await;
-        let staged_here =
-            self.raft.machine.call(move |machine| machine.stage(load_id)).map_err(|why| Error::LoadRefused(why.into()));
+        let index =
+            self.core.raft.machine.call(|machine| machine.applied().last_applied.map_or(0, |id| id.index)).await;
+        let staging = self.core.raft.machine.call(move |machine| machine.stage(load_id));
+        let staged_here = staging.map_err(|why| Error::LoadRefused(why.into()));
         if let Err(error) = try_join(staged_here, self.staged_elsewhere(load_id, index)).await {
             return Err(self.abort(load_id, error).await);
         }
@@ -298,13 +289,13 @@ impl Loads {
         // The log must not get a commit that finds its load aborted: the archive would need a base backup of a state
         // that never existed.
         let checked = commit.clone();
-        let term = match self.raft.machine.call(move |machine| machine.term_for_commit(&checked)).await {
+        let term = match self.core.raft.machine.call(move |machine| machine.term_for_commit(&checked)).await {
             Ok(term) => term,
             Err(Refusal::NoSuchLoad) => return Err(Error::LeaderNotFound),
             Err(refusal) => return Err(self.abort(load_id, Error::LoadRefused(refusal.to_string().into())).await),
         };
         let limits = self.proposer.load_limits();
-        self.world.chaos.note(Event::LoadCommitProposed);
+        self.core.world.chaos.note(Event::LoadCommitProposed);
         let committed = async move {
             let _turn = if hold.is_some() { None } else { self.proposer.write_lock.share().await };
             self.propose_end(load_id, Some(term), Kind::LoadCommit(commit), limits).await
@@ -318,7 +309,7 @@ impl Loads {
             Err(Error::LeaderNotFound) => return Err(Error::LeaderNotFound),
             Err(error) => return Err(Error::LoadUnknown(error.to_string())),
         };
-        self.readers.close_stale();
+        self.core.readers.close_stale();
         if is_archived_as_base {
             self.archive.wake();
         }
@@ -331,9 +322,9 @@ impl Loads {
 
     async fn send_chunks(&self, load_id: u64, path: PathBuf, received: &Received) -> Result<(), Error> {
         let Received { length: size, is_archived_as_base, .. } = *received;
-        let disk = self.world.disk.clone();
+        let disk = self.core.world.disk.clone();
         let failed = Error::io("reading the file to load");
-        let lane = Lane::start(&*self.world.lanes, "send", None::<Box<dyn File>>);
+        let lane = Lane::start(&*self.core.world.lanes, "send", None::<Box<dyn File>>);
         lane.call(move |file| disk.open(&path, Open::Read).map(|opened| *file = Some(opened))).await.map_err(failed)?;
         let read = |offset: u64, window: usize| {
             lane.begin(move |file| read_chunks(&**file.as_ref().expect("opened above"), load_id, offset..size, window))
@@ -353,7 +344,7 @@ impl Loads {
                 .map(|chunk| Payload::from(&self.proposer.command(self.author.as_ref(), Kind::LoadChunk(chunk))));
             let answers = async {
                 self.leadership.wait_until_writable().await;
-                let mut responses = self.raft.propose_all(payloads).await?;
+                let mut responses = self.core.raft.propose_all(payloads).await?;
                 while let Some(response) = responses.next().await {
                     let response = response?;
                     if response != Response::Done {
@@ -408,7 +399,7 @@ impl Loads {
         let sender = Sender { term, ..self.author.as_ref().into() };
         let proposed = self.proposer.propose_for(sender, kind, limits).await;
         if proposed.is_err() {
-            self.raft.machine.call(move |machine| machine.disown_load(load_id)).await;
+            self.core.raft.machine.call(move |machine| machine.disown_load(load_id)).await;
         }
         proposed
     }

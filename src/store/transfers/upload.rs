@@ -15,22 +15,18 @@ use futures::{Stream, StreamExt};
 use sha2::{Digest, Sha256};
 use tokio::sync::oneshot;
 
-use super::temporaries::Temporaries;
-use crate::lifecycle::fatal::Fatal;
+use crate::lifecycle::core::Core;
 use crate::statements::proposer::Proposer;
-use crate::upkeep::free_space::FreeSpace;
 use crate::{Cause, Error};
 use rqlite_base::sql::dump::TextEncoding;
 use rqlite_base::world::disk::is_full;
 use rqlite_base::world::lanes::result_of;
-use rqlite_base::world::{Disk, File, Lane, Open, World};
+use rqlite_base::world::{Disk, File, Lane, Open};
 use rqlite_db::check::{MAGIC, prepare};
 use rqlite_db::command::{LoadCommit, LoadContent, Outline};
 use rqlite_db::execute::Executed;
 use rqlite_db::load_text::{self, Context};
 use rqlite_db::temporary::TemporaryFile;
-use rqlite_raft::machine::Machine;
-use rqlite_raft::observed::Published;
 
 /// Size of a chunk in the log, in bytes.
 pub(crate) const CHUNK_SIZE: usize = 512 << 10;
@@ -96,12 +92,7 @@ struct UploadWriter {
 
 /// Receives, converts and checks files.
 pub struct Uploads {
-    pub(crate) world: World,
-    pub(crate) machine: Lane<Machine>,
-    pub(crate) observed: Published,
-    pub(crate) fatal: Fatal,
-    pub(crate) free_space: Arc<FreeSpace>,
-    pub(crate) temporaries: Arc<Temporaries>,
+    pub(crate) core: Arc<Core>,
     pub(crate) proposer: Arc<Proposer>,
 }
 
@@ -117,10 +108,10 @@ impl Uploads {
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
     {
-        self.free_space.ensure_free(announced.unwrap_or(0).saturating_mul(copies as u64))?;
+        self.core.free_space.ensure_free(announced.unwrap_or(0).saturating_mul(copies as u64))?;
         let mut checked_at = 0;
-        let disk = self.world.disk.clone();
-        let lane = Lane::background(&*self.world.lanes, "receive", None::<UploadWriter>);
+        let disk = self.core.world.disk.clone();
+        let lane = Lane::background(&*self.core.world.lanes, "receive", None::<UploadWriter>);
         let opened = lane
             .call(move |receiver| {
                 let file = disk.open(&path, Open::CreateNew)?;
@@ -143,7 +134,7 @@ impl Uploads {
             let bytes = bytes.map_err(|_| Error::ClientGone)?;
             length += bytes.len() as u64;
             if length - checked_at >= SPACE_CHECK_BYTES {
-                self.free_space.ensure_free(length * (copies as u64 - 1))?;
+                self.core.free_space.ensure_free(length * (copies as u64 - 1))?;
                 checked_at = length;
             }
             if head.len() < HEADER {
@@ -168,7 +159,7 @@ impl Uploads {
 
     fn spool_error(&self, error: io::Error, received: u64, announced: Option<u64>) -> Error {
         if is_full(&error) {
-            let free = self.free_space.bytes().unwrap_or(0);
+            let free = self.core.free_space.bytes().unwrap_or(0);
             return Error::DiskSpace { need: announced.unwrap_or(received), free };
         }
         Error::Io { action: "storing the file to load", source: error }
@@ -181,17 +172,17 @@ impl Uploads {
         text: &Received,
     ) -> Result<(TemporaryFile, Received, Executed), Error> {
         let Received { length, text_encoding, .. } = *text;
-        let file = self.temporaries.file("build");
+        let file = self.core.temporaries.file("build");
         let target = file.path().to_path_buf();
         let mut seed = [0; 16];
-        self.world.entropy.fill(&mut seed);
+        self.core.world.entropy.fill(&mut seed);
         let limits = self.proposer.load_limits();
-        let time_ms = self.world.clock.now().as_millis();
-        let foreign_keys = self.machine.call(|machine| machine.applied().foreign_keys).await;
+        let time_ms = self.core.world.clock.now().as_millis();
+        let foreign_keys = self.core.raft.machine.call(|machine| machine.applied().foreign_keys).await;
         let context = Context { foreign_keys, time_ms, seed, limits };
-        let disk = self.world.disk.clone();
+        let disk = self.core.world.disk.clone();
         let path = path.to_path_buf();
-        let lane = Lane::background(&*self.world.lanes, "build", ());
+        let lane = Lane::background(&*self.core.world.lanes, "build", ());
         let built = lane.call_cancellable(move |_| {
             if text_encoding != TextEncoding::Utf8 {
                 load_text::create(&*disk, &target, text_encoding)?;

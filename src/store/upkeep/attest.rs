@@ -21,17 +21,17 @@ use tokio::time::{Instant, sleep, timeout};
 use super::damage::Damage;
 use super::schedule::{Duty, Outcome, Progress, Schedule, Worker};
 use crate::leadership::role::Leadership;
+use crate::lifecycle::core::Core;
 use crate::membership::members::{Member, Members};
 use crate::statements::proposer::Proposer;
 use crate::{Error, Store};
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::world::{UnixTime, World};
+use rqlite_base::world::UnixTime;
 use rqlite_db::command::{Distrust, DutyRecord, Inspect, Kind};
-use rqlite_raft::Raft;
 use rqlite_raft::attestation::{Attestation, Digest, Findings, IndexedDigest};
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::machine::Response;
-use rqlite_raft::observed::{DatabaseCondition, Published};
+use rqlite_raft::observed::DatabaseCondition;
 use rqlite_raft::reports::Report;
 
 /// How often the leader compares the nodes.
@@ -117,10 +117,7 @@ pub async fn watch(store: Store) {
 
 /// Compares the nodes' data, and keeps the findings.
 pub struct Attester {
-    pub(crate) world: World,
-    pub(crate) options: Arc<crate::Options>,
-    pub(crate) raft: Raft,
-    pub(crate) observed: Published,
+    pub(crate) core: Arc<Core>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
     pub(crate) proposer: Arc<Proposer>,
@@ -130,7 +127,7 @@ pub struct Attester {
 
 impl Worker for Attester {
     fn interval(&self, _: Duty) -> Option<Duration> {
-        let interval = self.options.maintenance.attest;
+        let interval = self.core.options.maintenance.attest;
         (!interval.is_zero() && self.attestation().last().is_some() && self.members.list().len() > 1)
             .then_some(interval)
     }
@@ -142,7 +139,7 @@ impl Worker for Attester {
 
 impl Attester {
     fn attestation(&self) -> &Attestation {
-        &self.raft.network.attestation
+        &self.core.raft.network.attestation
     }
 
     /// Returns what is known about whether the nodes have the same data, and this node's latest digest.
@@ -152,14 +149,14 @@ impl Attester {
 
     /// Whether this node's data differs from that of most voters, and is being replaced.
     pub fn is_distrusted(&self) -> bool {
-        self.observed.get().database == DatabaseCondition::Distrusted
+        self.core.observed.get().database == DatabaseCondition::Distrusted
     }
 
     /// Compares the whole content of all nodes' databases, which also verifies all their page checksums. Must be called
     /// on the leader. After `limit`, returns what is known by then.
     pub async fn attest(&self, limit: Duration) -> Result<Attested, Failed> {
         let began = Instant::now();
-        let before = self.raft.log.last().map_or(0, |last| last.index);
+        let before = self.core.raft.log.last().map_or(0, |last| last.index);
         let mut damage = None;
         let attested = async {
             let (last, _) = self.inspect(1, usize::MAX).await?;
@@ -168,7 +165,7 @@ impl Attester {
                     return Err(Error::LeadershipLost.into());
                 }
                 let silent = self.members.others().map(|member| member.id);
-                let silent: Vec<_> = silent.filter(|id| self.raft.network.reports.of(id).is_none()).collect();
+                let silent: Vec<_> = silent.filter(|id| self.core.raft.network.reports.of(id).is_none()).collect();
                 // A new leader hasn't heard from all nodes yet.
                 if !silent.is_empty() && began.elapsed() > ANSWER_TIMEOUT {
                     return Err(Failed::Unreachable(silent.join(", ")));
@@ -206,7 +203,7 @@ impl Attester {
     /// database that has been repaired since.
     fn damage_anywhere(&self, before: u64) -> Option<String> {
         let counts = |report: Report| report.is_damaged && report.applied > before;
-        let is_damaged = |id: &String| self.raft.network.reports.of(id).is_some_and(counts);
+        let is_damaged = |id: &String| self.core.raft.network.reports.of(id).is_some_and(counts);
         let other = || self.members.others().map(|member| member.id).find(is_damaged);
         let of_other = |id| format!("a page of node {id} fails its checksum; the log of that node says more");
         self.damage.finding().or_else(|| other().map(of_other))
@@ -235,7 +232,7 @@ impl Attester {
     fn note_inspection(&self, last: u64) -> bool {
         let is_equal = self.attestation().findings().equal_index >= last;
         if is_equal {
-            let now = self.world.clock.now().as_millis();
+            let now = self.core.world.clock.now().as_millis();
             self.attestation().update(|findings| (findings.inspected_index, findings.inspected_ms) = (last, now));
         }
         is_equal
@@ -245,7 +242,7 @@ impl Attester {
     fn answers(&self, ours: IndexedDigest) -> Vec<NodeDigest> {
         let others = self.members.others();
         let other = |Member { id, is_voter, .. }| {
-            let report = self.raft.network.reports.of(&id);
+            let report = self.core.raft.network.reports.of(&id);
             // A node that waits for a replacement database is already known to be wrong, so its digest is ignored.
             let mark = report
                 .filter(|report| !report.is_waiting)
@@ -253,7 +250,7 @@ impl Attester {
                 .filter(|mark| mark.index == ours.index);
             NodeDigest { id, is_voter, digest: mark.map(|mark| mark.digest) }
         };
-        let this = NodeDigest { id: self.options.node_id.clone(), is_voter: true, digest: Some(ours.digest) };
+        let this = NodeDigest { id: self.core.options.node_id.clone(), is_voter: true, digest: Some(ours.digest) };
         std::iter::once(this).chain(others.map(other)).collect()
     }
 
@@ -261,14 +258,14 @@ impl Attester {
         let Findings { wanted, undecided_since, .. } = self.attestation().findings();
         // A load gives all nodes the same file, but their digests still differ because of what came before it. In that
         // case no majority is needed: the other nodes take over this node's database and digest.
-        let was_loaded = (1..self.observed.get().loaded_index).contains(&undecided_since);
+        let was_loaded = (1..self.core.observed.get().loaded_index).contains(&undecided_since);
         let (different, is_decided) = match verdict {
             Verdict::Pending => return Ok(()),
             Verdict::Equal => (&Vec::new(), true),
             Verdict::Wrong(different) => (different, true),
             Verdict::NoMajority(different) => (different, was_loaded),
         };
-        let now = self.world.clock.now().as_millis();
+        let now = self.core.world.clock.now().as_millis();
         self.attestation().update(|findings| {
             findings.different.clone_from(different);
             findings.undecided_since =
@@ -295,7 +292,7 @@ impl Attester {
                 self.leadership.wait_for_leadership().await;
                 continue;
             }
-            if !self.observed.get().database.is_current() {
+            if !self.core.observed.get().database.is_current() {
                 continue;
             }
             let attestation = self.attestation();

@@ -16,17 +16,14 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout};
 
-use super::free_space::FreeSpace;
-use crate::lifecycle::fatal::Fatal;
+use crate::lifecycle::core::Core;
 use crate::statements::consistency::Consistency;
 use crate::{Error, Store};
-use rqlite_base::metrics::Metrics;
-use rqlite_base::world::{Event, Lane, World, spawn};
+use rqlite_base::world::{Event, Lane, spawn};
 use rqlite_db::database::Fault;
 
+use rqlite_raft as raft;
 use rqlite_raft::machine::{Checkpoint, Progress, Step};
-use rqlite_raft::observed::Published;
-use rqlite_raft::{self as raft, Raft};
 
 /// SQLite's default page size. Used to convert a number of WAL frames to bytes.
 const PAGE_SIZE: u64 = 4096;
@@ -85,7 +82,7 @@ pub fn watch(store: Store) -> BoxFuture<'static, ()> {
         let checkpointer = store.checkpointer();
         loop {
             if let Err(fault) = checkpointer.run_when_due().await {
-                checkpointer.fatal.stop(fault);
+                checkpointer.core.fatal.stop(fault);
                 return;
             }
         }
@@ -94,15 +91,7 @@ pub fn watch(store: Store) -> BoxFuture<'static, ()> {
 
 /// Makes checkpoints, and purges the log after them.
 pub struct Checkpointer {
-    pub(crate) world: World,
-
-    pub(crate) options: Arc<crate::Options>,
-    pub(crate) metrics: Arc<Metrics>,
-    pub(crate) raft: Raft,
-
-    pub(crate) observed: Published,
-    pub(crate) fatal: Fatal,
-    pub(crate) free_space: Arc<FreeSpace>,
+    pub(crate) core: Arc<Core>,
     pub(crate) consistency: Arc<Consistency>,
     /// How long writes stopped during the last checkpoint, in microseconds.
     pub(crate) last_pause_us: AtomicU64,
@@ -114,15 +103,15 @@ impl Checkpointer {
         for _ in 0..ATTEMPTS {
             match self.attempt().await {
                 Ok(Checkpoint::Clean(Some(index))) => {
-                    self.metrics.store.num_snapshots.increment();
-                    self.metrics.store.num_snapshots_incremental.increment();
+                    self.core.metrics.store.num_snapshots.increment();
+                    self.core.metrics.store.num_snapshots_incremental.increment();
                     return self.purge_log(index, purge).await;
                 }
                 Ok(Checkpoint::Clean(None) | Checkpoint::LoadOpen | Checkpoint::Damaged) => return,
 
                 Ok(Checkpoint::Busy | Checkpoint::Running) => tokio::time::sleep(RETRY_INTERVAL).await,
                 Err(fault) => {
-                    self.fatal.stop(fault);
+                    self.core.fatal.stop(fault);
                     return;
                 }
             }
@@ -134,11 +123,11 @@ impl Checkpointer {
 
     /// Waits for one interval, or until the writer asks for a checkpoint. Then makes one if it is due.
     async fn run_when_due(&self) -> Result<(), Fault> {
-        let interval = self.options.checkpoint.interval;
-        let jitter = self.world.entropy.next_u64() % (interval.as_millis() as u64).max(1);
+        let interval = self.core.options.checkpoint.interval;
+        let jitter = self.core.world.entropy.next_u64() % (interval.as_millis() as u64).max(1);
         let asked =
-            timeout(interval + Duration::from_millis(jitter), self.raft.checkpoint_due.notified()).await.is_ok();
-        self.raft.machine.call(|machine| machine.trim_changes()).await?;
+            timeout(interval + Duration::from_millis(jitter), self.core.raft.checkpoint_due.notified()).await.is_ok();
+        self.core.raft.machine.call(|machine| machine.trim_changes()).await?;
         if asked || self.is_due().await? {
             self.run(Purge::Window).await;
         }
@@ -146,8 +135,9 @@ impl Checkpointer {
     }
 
     async fn is_due(&self) -> Result<bool, Fault> {
-        let options = &self.options.checkpoint;
+        let options = &self.core.options.checkpoint;
         let (frames, applied, clean, is_needed) = self
+            .core
             .raft
             .machine
             .call(|machine| {
@@ -165,12 +155,12 @@ impl Checkpointer {
 
     /// Tries to make a checkpoint, step by step.
     pub(crate) async fn attempt(&self) -> Result<Checkpoint, Fault> {
-        let inject = |name| u32::from(self.world.chaos.should_inject(name));
+        let inject = |name| u32::from(self.core.world.chaos.should_inject(name));
         let rounds_min = inject("checkpoint in the background") * (1 + inject("checkpoint in the background, twice"));
         let mut progress = Progress::new(rounds_min);
         let mut pause = Duration::ZERO;
         let outcome = loop {
-            let step = self.raft.machine.call(move |machine| {
+            let step = self.core.raft.machine.call(move |machine| {
                 let began = Instant::now();
                 let step = machine.continue_checkpoint(&mut progress);
                 (step, progress, began.elapsed())
@@ -206,52 +196,52 @@ impl Checkpointer {
         &self,
         step: impl FnOnce() -> Result<R, Fault> + Send + 'static,
     ) -> Result<R, Fault> {
-        let lane = Lane::start(&*self.world.lanes, "checkpoint", self.fatal.clone()).vital();
+        let lane = Lane::start(&*self.core.world.lanes, "checkpoint", self.core.fatal.clone()).vital();
         lane.call(move |fatal| step().inspect_err(|fault| drop(fatal.stop(fault.clone())))).await
     }
 
     /// Truncates the WAL in small steps after a checkpoint, to free its disk space.
     async fn shorten_wal(&self) -> Result<(), Fault> {
         for _ in 0..SHORTEN_ATTEMPTS {
-            while self.raft.machine.call(|machine| machine.shorten_wal()).await? {
+            while self.core.raft.machine.call(|machine| machine.shorten_wal()).await? {
                 tokio::time::sleep(STEP_PAUSE).await;
             }
-            if self.raft.machine.call(|machine| machine.empty_short_wal()).await? {
+            if self.core.raft.machine.call(|machine| machine.empty_short_wal()).await? {
                 break;
             }
-            self.raft.machine.call(|machine| machine.restart_wal()).await?;
+            self.core.raft.machine.call(|machine| machine.restart_wal()).await?;
         }
         Ok(())
     }
 
     fn record_pause(&self, pause: Duration) {
         self.last_pause_us.store(pause.as_micros() as u64, Ordering::Relaxed);
-        self.metrics.times.checkpoint_pause.took(pause);
-        self.metrics.db.checkpoints.increment();
-        self.metrics.db.checkpoint_duration_ms.set(pause.as_millis() as i64);
+        self.core.metrics.times.checkpoint_pause.took(pause);
+        self.core.metrics.db.checkpoints.increment();
+        self.core.metrics.db.checkpoint_duration_ms.set(pause.as_millis() as i64);
     }
 
     async fn purge_log(&self, index: u64, purge: Purge) {
         if self.consistency.is_standby() {
             return;
         }
-        if let Err(error) = self.raft.register_checkpoint(index, REGISTER_TIMEOUT).await {
+        if let Err(error) = self.core.raft.register_checkpoint(index, REGISTER_TIMEOUT).await {
             tracing::debug!(%error, "Raft has not registered the checkpoint in time, so the log may not be purged");
         }
         // As in rqlite, the window is 1.25 times the number of entries after which a checkpoint is due.
         let window = match purge {
             Purge::All => 0,
             Purge::Keep(entries) => entries,
-            Purge::Window => self.options.checkpoint.entries + self.options.checkpoint.entries / 4,
+            Purge::Window => self.core.options.checkpoint.entries + self.core.options.checkpoint.entries / 4,
         };
         let retention = self.retention(index, window);
         let upto = retention.purge();
         assert!(upto <= index, "a purge up to entry {upto} would go beyond the checkpoint at {index}");
         if retention.is_past_a_follower(upto) {
-            self.world.chaos.note(Event::LogPurgedPastFollower);
+            self.core.world.chaos.note(Event::LogPurgedPastFollower);
         }
         if upto > 0 && retention.archived.is_some_and(|archived| upto >= archived) {
-            self.world.chaos.note(Event::LogPurgedPastArchive);
+            self.core.world.chaos.note(Event::LogPurgedPastArchive);
         }
         if upto > 0
             && let Err(error) = self.purge_in_steps(upto).await
@@ -262,20 +252,20 @@ impl Checkpointer {
 
     async fn purge_in_steps(&self, upto: u64) -> Result<(), raft::consensus::Error> {
         loop {
-            let step = self.raft.log.purge_step(upto);
-            self.raft.purge(step).await?;
-            let has_gone = || self.raft.log.stats().first.is_none_or(|first| first > step);
+            let step = self.core.raft.log.purge_step(upto);
+            self.core.raft.purge(step).await?;
+            let has_gone = || self.core.raft.log.stats().first.is_none_or(|first| first > step);
             let began = Instant::now();
             while step < upto && !has_gone() && began.elapsed() < PURGE_TIMEOUT {
                 tokio::time::sleep(STEP_PAUSE).await;
             }
             if step == upto || !has_gone() {
                 // If the entries are still there, Raft may be sending them to a follower. It then purges them later.
-                return if step == upto { Ok(()) } else { self.raft.purge(upto).await };
+                return if step == upto { Ok(()) } else { self.core.raft.purge(upto).await };
             }
             // When the sync returns, the purged files have been removed. An error can be ignored here, because it stops
             // the node anyway.
-            let _ = self.raft.log.sync().await;
+            let _ = self.core.raft.log.sync().await;
             tokio::time::sleep(STEP_PAUSE).await;
         }
     }
@@ -284,7 +274,10 @@ impl Checkpointer {
     /// entries to keep; `None` keeps as many as after other checkpoints. Returns false if there was nothing new.
     pub async fn snapshot(self: &Arc<Self>, kept: Option<u64>) -> Result<bool, Error> {
         let states = || {
-            self.raft.machine.call(|machine| (machine.applied().last_applied, machine.last_checkpoint().last_applied))
+            self.core
+                .raft
+                .machine
+                .call(|machine| (machine.applied().last_applied, machine.last_checkpoint().last_applied))
         };
         let (wanted, clean) = states().await;
         if clean == wanted {

@@ -23,14 +23,10 @@ use tokio::time::{sleep, timeout};
 use crate::Store;
 use crate::leadership::role::Leadership;
 use crate::leadership::succession::Database;
-use crate::lifecycle::fatal::Fatal;
+use crate::lifecycle::core::Core;
 use crate::membership::members::Members;
-use rqlite_base::world::{Event, World};
+use rqlite_base::world::Event;
 use rqlite_db::damage::{Damage as Evidence, DamageReport};
-use rqlite_db::database::Paths;
-use rqlite_db::readers::Readers;
-use rqlite_raft::Raft;
-use rqlite_raft::observed::Published;
 pub use scrubber::ScrubStatus;
 
 /// How often a corrupt node checks for a healthy node, and how often a waiting request checks for the next leader.
@@ -64,15 +60,9 @@ async fn complete_archive(store: &Store) {
 
 /// Acts on damage in this node's database.
 pub struct Damage {
-    pub(crate) world: World,
-    pub(crate) paths: Paths,
-    pub(crate) options: Arc<crate::Options>,
-    pub(crate) raft: Raft,
-    pub(crate) readers: Readers,
-    pub(crate) observed: Published,
+    pub(crate) core: Arc<Core>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) members: Arc<Members>,
-    pub(crate) fatal: Fatal,
     pub(crate) scrubbing: Mutex<ScrubStatus>,
     /// See [`Damage::needs_restart`].
     pub(crate) needs_restart: AtomicBool,
@@ -80,7 +70,7 @@ pub struct Damage {
 
 impl Damage {
     pub(crate) fn report(&self) -> &DamageReport {
-        self.readers.current().damage()
+        self.core.readers.current().damage()
     }
 
     /// Describes the corruption that was found, if there is any.
@@ -102,19 +92,19 @@ impl Damage {
     /// Returns how often this process has replaced its database with that of another node, because it was damaged or
     /// wrong.
     pub fn repairs(&self) -> u64 {
-        self.observed.get().repairs
+        self.core.observed.get().repairs
     }
 
     /// Whether another node may have a healthy database with which to repair this node. A node that hasn't answered
     /// lately counts, because it may come back.
     pub fn may_be_repaired(&self) -> bool {
-        let is_unfit = |id: &str| self.raft.network.reports.of(id).is_some_and(|report| report.is_damaged);
+        let is_unfit = |id: &str| self.core.raft.network.reports.of(id).is_some_and(|report| report.is_damaged);
         self.members.others().any(|member| !is_unfit(&member.id))
     }
 
     /// Returns how much more free disk space this node needs to receive another node's database.
     pub fn lacking_bytes(&self) -> u64 {
-        self.raft.lacking_bytes.load(Ordering::Relaxed)
+        self.core.raft.lacking_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether this node leaves its reads to the leader, because its own database is damaged.
@@ -152,7 +142,7 @@ impl Damage {
     }
 
     fn is_sound(&self, id: &str) -> bool {
-        self.raft.network.reports.of(id).is_some_and(|report| report.is_sound())
+        self.core.raft.network.reports.of(id).is_some_and(|report| report.is_sound())
     }
 
     async fn react_always(&self) {
@@ -170,7 +160,7 @@ impl Damage {
                 never = abandoning => never,
             };
             if known.is_some() {
-                self.world.chaos.note(Event::DamageFound);
+                self.core.world.chaos.note(Event::DamageFound);
             }
             self.store_checksums();
         }
@@ -187,14 +177,14 @@ impl Damage {
         while !self.follows() && !has_only_replica() {
             sleep(POLL_INTERVAL).await;
         }
-        self.raft.machine.call(|machine| machine.abandon_if_damaged()).await;
+        self.core.raft.machine.call(|machine| machine.abandon_if_damaged()).await;
     }
 
     /// Saves the page checksums for the next start. Doesn't wait for that, because a long statement may be running on
     /// the writer's lane.
     fn store_checksums(&self) {
-        let fatal = self.fatal.clone();
-        self.raft.machine.submit(move |machine| {
+        let fatal = self.core.fatal.clone();
+        self.core.raft.machine.submit(move |machine| {
             if let Err(fault) = machine.store_checksums() {
                 fatal.stop(fault);
             }

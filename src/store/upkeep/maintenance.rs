@@ -40,7 +40,7 @@ struct Maintenance(Store);
 
 impl Worker for Maintenance {
     fn interval(&self, duty: Duty) -> Option<Duration> {
-        let Options { optimize, vacuum, .. } = self.0.parts.options.maintenance;
+        let Options { optimize, vacuum, .. } = self.0.parts.core.options.maintenance;
         let interval = if duty == Duty::Vacuum { vacuum } else { optimize };
         (!interval.is_zero() && self.0.is_ready()).then_some(interval)
     }
@@ -51,7 +51,7 @@ impl Worker for Maintenance {
 }
 
 async fn maintain(store: &Store, duty: Duty) -> Outcome {
-    let counters = &store.parts.metrics.store;
+    let counters = &store.parts.core.metrics.store;
     let (sql, done, failed) = if duty == Duty::Vacuum {
         ("VACUUM", &counters.num_auto_vacuums, &counters.num_auto_vacuums_failed)
     } else {

@@ -44,7 +44,7 @@ impl Worker for RecoveryCheck {
             let Ok((pinned, ..)) = self.0.backups().pin_main_file(Instant::now()).await else {
                 return Outcome::Postponed;
             };
-            let lane = Lane::background(&*self.0.parts.world.lanes, "check", ());
+            let lane = Lane::background(&*self.0.parts.core.world.lanes, "check", ());
             match lane.call_cancellable(move |()| check_pin(&pinned.pin)).await {
                 Ok(()) => {
                     tracing::info!("the recovered database has passed its check");

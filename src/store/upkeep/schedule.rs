@@ -19,11 +19,11 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::leadership::role::Leadership;
+use crate::lifecycle::core::Core;
 use crate::statements::proposer::Proposer;
 use rqlite_base::go::time::rfc3339;
-use rqlite_base::world::{UnixTime, World};
+use rqlite_base::world::UnixTime;
 use rqlite_db::command::{DutyRecord, Kind, Saved, Settings};
-use rqlite_raft::observed::Published;
 use rule::Facts;
 
 pub use rule::{Duty, FINDINGS_MAX, Outcome, Progress};
@@ -44,8 +44,7 @@ pub trait Worker: Send + Sync {
 }
 
 pub struct Schedule {
-    pub(crate) world: World,
-    pub(crate) observed: Published,
+    pub(crate) core: Arc<Core>,
     pub(crate) leadership: Arc<Leadership>,
     pub(crate) proposer: Arc<Proposer>,
     pub(crate) offers: Mutex<BTreeMap<Duty, Offered>>,
@@ -96,7 +95,7 @@ impl Schedule {
         let scope = self.offers.lock().get(&duty).map(|offered| offered.scope.clone()).unwrap_or_default();
         let pending = self.pending.lock().get(&duty).cloned();
         let replicated =
-            || self.observed.get().applied.duties.iter().find(|record| record.duty == duty.name()).cloned();
+            || self.core.observed.get().applied.duties.iter().find(|record| record.duty == duty.name()).cloned();
         match pending.or_else(replicated) {
             Some(record) if record.scope == scope => record,
             _ => DutyRecord { duty: duty.name().into(), scope, ..DutyRecord::default() },
@@ -113,7 +112,7 @@ impl Schedule {
 
     /// Returns the time until a duty is due, or `None` while there is nothing to do.
     pub fn due_in(&self, duty: Duty) -> Option<Duration> {
-        Some(self.facts(duty)?.due_in(self.world.clock.now()))
+        Some(self.facts(duty)?.due_in(self.core.world.clock.now()))
     }
 
     /// Returns the duties that are overdue, each with the time since its last success.
@@ -123,7 +122,7 @@ impl Schedule {
             .offered(|_| true)
             .into_iter()
             .filter(|duty| stuck.contains(duty) || !self.last(*duty).error.is_empty());
-        duties.filter_map(|duty| Some((duty, self.facts(duty)?.overdue(self.world.clock.now())?))).collect()
+        duties.filter_map(|duty| Some((duty, self.facts(duty)?.overdue(self.core.world.clock.now())?))).collect()
     }
 
     /// Returns `store.duties` in `/status`.
@@ -140,7 +139,7 @@ impl Schedule {
             });
             (duty.clone(), facts)
         };
-        json!(self.observed.get().applied.duties.iter().map(describe).collect::<BTreeMap<_, _>>())
+        json!(self.core.observed.get().applied.duties.iter().map(describe).collect::<BTreeMap<_, _>>())
     }
 
     fn offered(&self, is_wanted: impl Fn(&Offered) -> bool) -> Vec<Duty> {
@@ -150,9 +149,9 @@ impl Schedule {
     fn facts(&self, duty: Duty) -> Option<Facts> {
         let Offered { worker, since, .. } = self.offers.lock().get(&duty)?.clone();
         let interval = worker.interval(duty)?;
-        let began_ms = match self.observed.get().applied.times.scheduled_ms {
+        let began_ms = match self.core.observed.get().applied.times.scheduled_ms {
             // The cluster began with a takeover, or hasn't applied its first settings yet.
-            0 => self.world.clock.now().as_millis().saturating_sub(since.elapsed().as_millis() as u64),
+            0 => self.core.world.clock.now().as_millis().saturating_sub(since.elapsed().as_millis() as u64),
             began_ms => began_ms,
         };
         Some(Facts { duty, interval, record: self.last(duty), began: UnixTime::from_millis(began_ms) })
@@ -197,7 +196,7 @@ impl Schedule {
             let began = Instant::now();
             match run.await {
                 Outcome::Postponed => sleep(POLL_INTERVAL).await,
-                outcome => self.record(duty, outcome, self.world.clock.now(), began.elapsed()),
+                outcome => self.record(duty, outcome, self.core.world.clock.now(), began.elapsed()),
             }
             if let Some(offered) = self.offers.lock().get_mut(&duty) {
                 offered.running = None;

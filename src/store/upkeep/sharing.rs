@@ -11,8 +11,9 @@ use tokio::time::Instant;
 use super::checkpoint::{Checkpointer, Purge};
 use super::damage::Damage;
 use crate::Error;
+use crate::lifecycle::core::Core;
+use rqlite_raft::consensus;
 use rqlite_raft::snapshot::SendError;
-use rqlite_raft::{Raft, consensus};
 
 /// The pause after a refusal begins with the first value, and doubles up to the second. Each attempt costs a
 /// checkpoint, which holds up writes.
@@ -23,7 +24,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 const REFUSALS_LOGGED: u32 = 4;
 
 pub(crate) struct Sharing {
-    pub(crate) raft: Raft,
+    pub(crate) core: Arc<Core>,
     pub(crate) checkpointer: Arc<Checkpointer>,
     pub(crate) damage: Arc<Damage>,
     /// The nodes that have refused the last attempt, by id.
@@ -47,7 +48,7 @@ impl Sharing {
         self.checkpointer.run(Purge::Window).await;
         let mut last = Ok(());
         for node in nodes {
-            last = self.raft.share_database(&node).await;
+            last = self.core.raft.share_database(&node).await;
             match &last {
                 Ok(()) => break,
                 Err(consensus::Error::Snapshot(SendError::Peer(rqlite_peer::Error::Remote(why)))) => {

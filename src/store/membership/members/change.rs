@@ -28,7 +28,7 @@ impl Members {
         decide: impl Fn(&Membership) -> Result<Change, Error>,
     ) -> Result<(), Error> {
         loop {
-            let current = self.raft.membership().await?;
+            let current = self.core.raft.membership().await?;
             // A leader that is being removed must not change the membership any more.
             if current.membership().get_node(&NodeId::from(self.id())).is_none() {
                 return Err(Error::NotLeader);
@@ -40,8 +40,8 @@ impl Members {
             let changing = async {
                 Ok::<_, Error>(match if is_settled { decide(current.membership())? } else { settled } {
                     Change::Nothing => self.confirm(&current).await?,
-                    Change::Append(next) => self.raft.change_members(&current, next).await?,
-                    Change::UpdateNode(id, node) => self.raft.update_member(&current, id, node).await?,
+                    Change::Append(next) => self.core.raft.change_members(&current, next).await?,
+                    Change::UpdateNode(id, node) => self.core.raft.update_member(&current, id, node).await?,
                 })
             };
             let is_changed = timeout_at(deadline, changing).await.map_err(|_| Error::Timeout)??;
@@ -58,13 +58,13 @@ impl Members {
     /// A request that changes nothing writes no entry, so no quorum confirms in passing that this node still leads. A
     /// newer leader may have added or removed the node in question.
     async fn confirm(&self, current: &StoredMembership) -> Result<bool, Error> {
-        let is_committed = self.raft.state().cluster_committed() >= *current.log_id();
+        let is_committed = self.core.raft.state().cluster_committed() >= *current.log_id();
         if !is_committed {
-            return if self.raft.is_leader() { Ok(false) } else { Err(Error::NotLeader) };
+            return if self.core.raft.is_leader() { Ok(false) } else { Err(Error::NotLeader) };
         }
-        let confirmed = self.leadership.while_leader_is_known(Duration::ZERO, self.raft.confirm_quorum()).await;
+        let confirmed = self.leadership.while_leader_is_known(Duration::ZERO, self.core.raft.confirm_quorum()).await;
         if !matches!(confirmed, Ok(Ok(()))) {
-            self.world.chaos.note(Event::ReplacedLeaderAsked);
+            self.core.world.chaos.note(Event::ReplacedLeaderAsked);
         }
         confirmed.map_err(|_| Error::NotLeader)??;
         Ok(true)

@@ -53,7 +53,7 @@ impl Members {
         if !self.leadership.is_leader() {
             return Err(Error::NotLeader);
         }
-        let ours = &self.options.node_id;
+        let ours = &self.core.options.node_id;
         if to == Some(ours) {
             return Err(Error::AlreadyLeader);
         }
@@ -92,10 +92,10 @@ impl Members {
 
     async fn transfer_when_ready(&self, to: Option<&NodeId>, term: u64, deadline: Instant) -> Result<(), Error> {
         let within = |limit: Duration| deadline.min(Instant::now() + limit);
-        let answer_time = 2 * self.options.timing.heartbeat_timeout;
+        let answer_time = 2 * self.core.options.timing.heartbeat_timeout;
         let likely = self.wait_for_successor(to, term, false, within(answer_time)).await?;
         // Without the connection, the transfer only takes longer.
-        let _ = timeout_at(within(answer_time), self.raft.prepare_transfer(likely)).await;
+        let _ = timeout_at(within(answer_time), self.core.raft.prepare_transfer(likely)).await;
         let mut restriction = self.finish_open_work().await;
         restriction.close();
         let successor = self.wait_for_successor(to, term, true, within(self.leadership.failover_time())).await?;
@@ -117,17 +117,21 @@ impl Members {
         deadline: Instant,
     ) -> Result<NodeId, Error> {
         let asked = Instant::now();
-        self.raft.send_heartbeats().await?;
-        while self.raft.is_leader() && self.leadership.term() == term && !self.leadership.lease.is_given_up(term) {
-            let last = self.raft.log.last().map(|last| last.index).filter(|_| needs_log);
+        self.core.raft.send_heartbeats().await?;
+        while self.core.raft.is_leader() && self.leadership.term() == term && !self.leadership.lease.is_given_up(term) {
+            let last = self.core.raft.log.last().map(|last| last.index).filter(|_| needs_log);
             let is_ready = |other: &Follower<'_>| {
                 let answered = other.answered.and_then(|ago| Instant::now().checked_sub(ago));
                 answered >= Some(asked) && other.matched >= last
             };
             let ready = match wanted {
-                Some(wanted) => {
-                    self.raft.state().followers().any(|it| it.id == wanted && is_ready(&it)).then(|| wanted.clone())
-                }
+                Some(wanted) => self
+                    .core
+                    .raft
+                    .state()
+                    .followers()
+                    .any(|it| it.id == wanted && is_ready(&it))
+                    .then(|| wanted.clone()),
                 None => {
                     let best = self.candidates().iter().map(Candidate::class).max();
                     let ready = self.candidates_where(is_ready);
@@ -136,7 +140,7 @@ impl Members {
             };
             // With more than three voters, the successor can have an entry that isn't committed yet. Its client might
             // get no answer if this node stopped leading now.
-            let is_committed = self.raft.state().cluster_committed().map(|id| id.index) >= last;
+            let is_committed = self.core.raft.state().cluster_committed().map(|id| id.index) >= last;
             match ready {
                 Some(ready) if is_committed => return Ok(ready),
                 ready if Instant::now() >= deadline => return ready.ok_or(Error::Timeout),
@@ -150,15 +154,15 @@ impl Members {
     /// their timeouts.
     pub(crate) async fn transfer(&self, to: NodeId) -> Result<(), Error> {
         let _suspended = self.leadership.lease.suspend();
-        self.leadership.lease.end(self.raft.transfer_leadership(to).await?);
-        self.world.chaos.note(Event::LeaseGivenUp);
+        self.leadership.lease.end(self.core.raft.transfer_leadership(to).await?);
+        self.core.world.chaos.note(Event::LeaseGivenUp);
         Ok(())
     }
 
     /// Starts an election at once if this node is the only voter, because it needs nobody else's vote.
     pub async fn campaign_if_alone(&self) -> Result<(), Error> {
-        if self.raft.name.votes_alone_in(self.raft.membership().await?.membership()) {
-            self.raft.elect().await?;
+        if self.core.raft.name.votes_alone_in(self.core.raft.membership().await?.membership()) {
+            self.core.raft.elect().await?;
         }
         Ok(())
     }

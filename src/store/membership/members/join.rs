@@ -50,10 +50,10 @@ impl Members {
     pub async fn bootstrap(&self, members: BTreeMap<String, Node>) -> Result<(), Error> {
         let is_alone = members.len() == 1;
         let members = members.into_iter().map(|(id, node)| (NodeId::from(id.as_str()), node));
-        let is_new = self.raft.initialize(members.collect()).await?;
+        let is_new = self.core.raft.initialize(members.collect()).await?;
         if is_new && is_alone {
             // No other node could be elected, so there is no reason to wait.
-            self.raft.elect().await?;
+            self.core.raft.elect().await?;
         }
         Ok(())
     }
@@ -74,7 +74,7 @@ impl Members {
         // Only new members must have the cluster's fingerprint. An existing member may have been restarted with another
         // version, which `SqliteUpgrade` handles.
         let is_member = |member: &Member| member.id == joiner.id && !is_other(&member.node.instance, &joiner.instance);
-        let ours = self.observed.get().required_fingerprint.clone();
+        let ours = self.core.observed.get().required_fingerprint.clone();
         if joiner.fingerprint != ours && !members.iter().any(is_member) {
             return Err(Error::OtherFingerprint { ours, theirs: joiner.fingerprint.clone() });
         }
@@ -95,7 +95,7 @@ impl Members {
             // not vote as the old member, so it is removed and joins as a new member.
             Some(Member { node, .. })
                 if is_other(&node.instance, &joiner.instance)
-                    || joiner.is_empty && self.raft.network.acknowledgements.has(&id) =>
+                    || joiner.is_empty && self.core.raft.network.acknowledgements.has(&id) =>
             {
                 tracing::info!("node {id} joins again without its old data; removing the old member first");
                 self.remove_member(&id, timeout, |_| Ok(())).await?;
@@ -117,7 +117,7 @@ impl Members {
         self.change(deadline, |membership| add(membership, &id, &node)).await?;
         drop(joining);
         if known.is_some_and(|known| known.node.raft_addr != joiner.raft_addr) {
-            self.world.chaos.note(Event::RejoinedWithNewAddress);
+            self.core.world.chaos.note(Event::RejoinedWithNewAddress);
         }
         // A member that first joined as a non-voter stays a non-voter, even if it asks for a vote this time.
         let is_done = |member: &Member| member.id == joiner.id && (member.is_voter || !member.node.wants_vote);
@@ -127,12 +127,12 @@ impl Members {
             }
             // `Leadership::is_leader` would be wrong here. If the joining node is the second voter, this leader has no
             // quorum until the new voter answers.
-            if !self.raft.is_leader() {
+            if !self.core.raft.is_leader() {
                 return Err(Error::NotLeader);
             }
             sleep(POLL_INTERVAL).await;
         }
-        let counters = &self.metrics.store;
+        let counters = &self.core.metrics.store;
         match joined {
             Joined::Already => counters.num_ignored_joins.increment(),
             Joined::Again | Joined::New => counters.num_joins.increment(),
@@ -155,10 +155,10 @@ impl Members {
     /// Waits until the log that a boot discarded is purged, because a new member must never be sent it
     /// (`docs/design/hazards.md#h12`).
     async fn wait_for_purge(&self, deadline: Instant) -> Result<(), Error> {
-        let void = self.raft.machine.call(|machine| machine.applied().discarded_by_boot).await;
-        while let Some(void) = void.filter(|void| self.raft.state().purged() < Some(*void)) {
+        let void = self.core.raft.machine.call(|machine| machine.applied().discarded_by_boot).await;
+        while let Some(void) = void.filter(|void| self.core.raft.state().purged() < Some(*void)) {
             // After a recovery, the first join begins that purge.
-            let _ = self.raft.purge_before_boot(void.index, deadline - Instant::now()).await;
+            let _ = self.core.raft.purge_before_boot(void.index, deadline - Instant::now()).await;
             pause_before(deadline).await?;
         }
         Ok(())

@@ -54,7 +54,7 @@ pub fn promote(store: Store) -> BoxFuture<'static, ()> {
             }
             // Promote no node until the backup is restored. A node that has joined knows nothing of `-auto-restore`: if
             // it became the leader, it would accept writes instead of restoring the backup.
-            let booted = store.parts.observed.get().applied.discarded_by_boot.map_or(0, |id| id.index);
+            let booted = store.parts.core.observed.get().applied.discarded_by_boot.map_or(0, |id| id.index);
             let Some(id) = members.next_voter(booted).filter(|_| !store.consistency().awaits_backup()) else {
                 continue;
             };
@@ -76,7 +76,7 @@ impl Members {
             return None;
         }
         let last = {
-            let state = self.raft.state();
+            let state = self.core.raft.state();
             let configs = state.membership().get_joint_config();
             (configs.len() > 1).then(|| configs.last().cloned())?
         };
@@ -105,16 +105,16 @@ impl Members {
         }
         self.list().into_iter().find_map(|Member { id, node: known, .. }| {
             let id = NodeId::from(id.as_str());
-            let (raft_addr, http_addr, instance) = if id.as_str() == self.options.node_id {
-                let Node { raft_addr, http_addr, instance, .. } = self.options.node.clone();
+            let (raft_addr, http_addr, instance) = if id.as_str() == self.core.options.node_id {
+                let Node { raft_addr, http_addr, instance, .. } = self.core.options.node.clone();
                 (raft_addr, http_addr, instance)
             } else {
                 let hello = self.hello(id.as_str())?;
                 (hello.raft_addr, hello.http_addr, hello.instance)
             };
             let is_certain = !known.instance.is_empty()
-                || self.raft.network.acknowledgements.has(&id)
-                || id.as_str() == self.options.node_id;
+                || self.core.raft.network.acknowledgements.has(&id)
+                || id.as_str() == self.core.options.node_id;
             if !is_certain || raft_addr.is_empty() || is_other(&known.instance, &instance) {
                 return None;
             }
@@ -130,13 +130,13 @@ impl Members {
         if !self.leadership.is_leader() {
             return None;
         }
-        let state = self.raft.state();
-        let last = self.raft.log.last().map_or(0, |id| id.index);
+        let state = self.core.raft.state();
+        let last = self.core.raft.log.last().map_or(0, |id| id.index);
         let has_file = |report: Report| !report.is_waiting && report.applied >= booted;
         let mut waiting = state
             .followers()
             .filter(|other| other.node.wants_vote && !other.is_voter)
-            .filter(|other| booted == 0 || self.raft.network.reports.of(other.id.as_str()).is_some_and(has_file));
+            .filter(|other| booted == 0 || self.core.raft.network.reports.of(other.id.as_str()).is_some_and(has_file));
         let next = waiting.find(|other| other.matched.is_some_and(|matched| matched + LAG_MAX >= last));
         next.map(|next| next.id.clone())
     }

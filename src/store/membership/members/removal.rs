@@ -47,13 +47,13 @@ impl Members {
         check: impl Fn(&Membership) -> Result<(), Error>,
     ) -> Result<(), Error> {
         let deadline = Instant::now() + timeout;
-        let leads = id.as_str() == self.options.node_id && self.leadership.is_leader() && self.has_vote(id);
-        let was_member = self.raft.state().membership().get_node(id).is_some();
+        let leads = id.as_str() == self.core.options.node_id && self.leadership.is_leader() && self.has_vote(id);
+        let was_member = self.core.raft.state().membership().get_node(id).is_some();
         self.change(deadline, |membership| check(membership).and_then(|()| remove(membership, id))).await?;
         if leads && !self.has_vote(id) {
-            self.world.chaos.note(Event::LeaderRemoved);
+            self.core.world.chaos.note(Event::LeaderRemoved);
         }
-        self.raft.network.acknowledgements.forget(id);
+        self.core.raft.network.acknowledgements.forget(id);
         if was_member {
             tracing::info!("node {id} was removed from the cluster");
         }
@@ -64,7 +64,7 @@ impl Members {
     fn check_copies(&self, membership: &Membership, id: &NodeId) -> Result<(), Error> {
         let others = membership.voter_ids().filter(|voter| voter != id);
         let voters: Vec<_> = others.map(|voter| self.holding(voter.as_str())).collect();
-        if self.raft.is_leader()
+        if self.core.raft.is_leader()
             && membership.get_node(id).is_some()
             && is_only_copy(self.holding(id.as_str()), &voters)
         {
@@ -75,11 +75,14 @@ impl Members {
 
     fn holding(&self, id: &str) -> Holding {
         let (is_current, required) = {
-            let observed = self.observed.get();
+            let observed = self.core.observed.get();
             (observed.database.is_current(), observed.required_fingerprint.clone())
         };
-        let is_waiting =
-            if id == self.id() { Some(!is_current) } else { self.raft.network.reports.of(id).map(|it| it.is_waiting) };
+        let is_waiting = if id == self.id() {
+            Some(!is_current)
+        } else {
+            self.core.raft.network.reports.of(id).map(|it| it.is_waiting)
+        };
         match is_waiting {
             Some(false) => Holding::Current,
             Some(true) if self.introduction(id).is_some_and(|hello| hello.fingerprint == required) => Holding::Waiting,

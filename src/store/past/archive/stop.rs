@@ -72,12 +72,12 @@ impl Archive {
     /// is beyond.
     pub fn seal(&self) -> EntryId {
         self.proposer.is_sealed.store(true, Ordering::SeqCst);
-        entry_id(self.raft.log.last()).max(self.last_change_id())
+        entry_id(self.core.raft.log.last()).max(self.last_change_id())
     }
 
     /// Returns the last entry that has changed the database.
     pub fn last_change_id(&self) -> EntryId {
-        entry_id(self.observed.get().applied.last_change)
+        entry_id(self.core.observed.get().applied.last_change)
     }
 
     /// Returns what the archive lacks of the log up to the entry `sealed`.
@@ -93,11 +93,11 @@ impl Archive {
 
     /// Returns the last write that an earlier process has left in the log, and that this one hasn't applied yet.
     async fn unapplied_write(&self) -> Option<EntryId> {
-        let applied = entry_id(self.raft.state().applied()).index.max(self.position().1);
+        let applied = entry_id(self.core.raft.state().applied()).index.max(self.position().1);
         if applied >= self.inherited_end {
             return None;
         }
-        let mut entries = self.raft.log.archived(applied + 1, self.inherited_end, Default::default());
+        let mut entries = self.core.raft.log.archived(applied + 1, self.inherited_end, Default::default());
         let mut last = None;
         // The log ends early if a leader has replaced these entries.
         while let Some(Ok(entry)) = entries.next().await {
@@ -118,18 +118,18 @@ impl Archive {
 
     /// Whether this process has led the last term of which it has applied an entry.
     pub fn is_last_leader(&self) -> bool {
-        self.has_led() && entry_id(self.raft.state().applied()).term == self.led_term()
+        self.has_led() && entry_id(self.core.raft.state().applied()).term == self.led_term()
     }
 
     /// Lets the last leader upload whether or not it has a quorum. Raft stops, so that the other voters can elect a
     /// leader meanwhile. A sole voter is its own quorum, and goes on as it is.
     pub async fn finish_alone(&self) {
-        let is_own_quorum = self.leadership.votes_alone(&self.raft.state()) && self.raft.is_leader();
+        let is_own_quorum = self.leadership.votes_alone(&self.core.raft.state()) && self.core.raft.is_leader();
         if !self.is_alone() && !is_own_quorum {
             self.stage.send_replace(Stage::Alone { timeline: None, archived: None });
-            self.proposer.world.chaos.note(Event::ArchiveFinishedAlone);
+            self.core.world.chaos.note(Event::ArchiveFinishedAlone);
             // The last step of the stop reports a failure.
-            drop(self.raft.shutdown().await);
+            drop(self.core.raft.shutdown().await);
         }
         self.wake();
     }

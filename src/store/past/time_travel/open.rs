@@ -33,7 +33,7 @@ impl TimeTravel {
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
     {
         let permit = Arc::new(permit);
-        let file = self.temporaries.file("upload");
+        let file = self.core.temporaries.file("upload");
         let received = self.uploads.receive(body, announced, Copies::One, file.path().into()).await?;
         let received = received.ok_or_else(|| Error::InvalidData("the file is empty".into()))?;
         let (file, received) = self.uploads.convert(file, received, encoding, permit.clone()).await?;
@@ -51,7 +51,7 @@ impl TimeTravel {
 
     /// Opens a copy of the database as it is now. Only the leader can do this.
     pub async fn open_present(&self) -> Result<DatabaseCopy, Error> {
-        let time = self.world.clock.now();
+        let time = self.core.world.clock.now();
         let present = self.present().await?;
         self.open_copy(present.directory, &present.file, self.name_file(Some(time)))
     }
@@ -65,19 +65,19 @@ impl TimeTravel {
         permit: impl Clone + Send + 'static,
     ) -> Result<(DatabaseCopy, Vec<String>), Error> {
         let warnings = self.uploads.check_and_rebuild(file.path(), permit.clone()).await?.warnings;
-        let disk = self.world.disk.clone();
+        let disk = self.core.world.disk.clone();
         let prepare = move |(): &mut ()| {
             let _permit = permit;
             check::prepare(&*disk, file.path()).map(|()| file)
         };
-        let prepared = Lane::background(&*self.world.lanes, "check", ()).call(prepare).await;
+        let prepared = Lane::background(&*self.core.world.lanes, "check", ()).call(prepare).await;
         let file = prepared.map_err(Error::database("preparing the file to open"))?;
         let copy =
-            self.open_copy(self.temporaries.directory(), &file.path().to_path_buf().into(), self.name_file(time))?;
+            self.open_copy(self.core.temporaries.directory(), &file.path().to_path_buf().into(), self.name_file(time))?;
         Ok((copy, warnings))
     }
 
     fn name_file(&self, time: Option<UnixTime>) -> RestoredPoint {
-        RestoredPoint { timeline: FILE.into(), index: self.world.entropy.next_u64() % NUMBERS, time }
+        RestoredPoint { timeline: FILE.into(), index: self.core.world.entropy.next_u64() % NUMBERS, time }
     }
 }

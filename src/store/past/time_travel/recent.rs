@@ -39,13 +39,17 @@ fn last_change(machine: &Machine) -> u64 {
 impl TimeTravel {
     /// Whether the node keeps a recent past.
     pub fn has_recent_past(&self) -> bool {
-        self.past.is_kept()
+        self.core.past.is_kept()
     }
 
     /// Returns the oldest recovery point of the recent past: the index of its last entry, and when that entry was
     /// proposed. `None` if the recent past is empty.
     pub fn recent_past_begins(&self) -> Option<DatedEntry> {
-        self.past.points().first().map(|oldest| DatedEntry { index: oldest.next.saturating_sub(1), time: oldest.time })
+        self.core
+            .past
+            .points()
+            .first()
+            .map(|oldest| DatedEntry { index: oldest.next.saturating_sub(1), time: oldest.time })
     }
 
     /// Returns the time back to which the recent past reaches, if the node keeps one. The time is 0 if it reaches back
@@ -72,14 +76,16 @@ impl TimeTravel {
         if index > last.max(applied) {
             return Ok(None);
         }
-        let Some((image, applied)) = self.past.image_before(course.latest_start(index)) else { return Ok(None) };
+        let Some((image, applied)) = self.core.past.image_before(course.latest_start(index)) else { return Ok(None) };
         let applied = Applied::decode(&applied).map_err(Error::database("reading the recent past"))?;
         let (directory, file) = self.layer_over(image)?;
         let (replay, mut next, mut time) = match BaseBackup::new(applied, String::new()) {
-            Some(base) => (Replay::begin(&self.world, directory.path(), file, &base).await?, base.index + 1, base.time),
-            None => (Replay::begin_empty(&self.world, directory.path()).await?, 0, UnixTime::EPOCH),
+            Some(base) => {
+                (Replay::begin(&self.core.world, directory.path(), file, &base).await?, base.index + 1, base.time)
+            }
+            None => (Replay::begin_empty(&self.core.world, directory.path()).await?, 0, UnixTime::EPOCH),
         };
-        let mut replay = course.steer(&self.world, directory.path(), replay);
+        let mut replay = course.steer(&self.core.world, directory.path(), replay);
         'replay: while next <= last {
             let entries = self.log.recent_entries_from(next, last).await?;
             next = entries.last().ok_or(Error::EntryPurged(next))?.index + 1;
@@ -102,7 +108,7 @@ impl TimeTravel {
     pub(crate) async fn present(&self) -> Result<Present, Error> {
         let deadline = Instant::now() + TIMEOUT;
         self.consistency.read_index(TIMEOUT).await?;
-        let past = self.past.clone();
+        let past = self.core.past.clone();
         let open = move |machine: &Machine| (past.image_before(u64::MAX), last_change(machine));
         let (_, (image, changed), _) = self.backups.pin_with(deadline, open).await?;
         let (directory, file) = self.layer_over(image.ok_or(Error::NotReady)?.0)?;
@@ -112,8 +118,8 @@ impl TimeTravel {
     /// Returns the state that this node has applied last. The caller should read and drop it quickly, because
     /// checkpoints have to preserve its pages meanwhile.
     pub(crate) async fn present_without_checkpoint(&self) -> Result<Present, Error> {
-        let past = self.past.clone();
-        let present = self.backups.machine.call(move |machine| {
+        let past = self.core.past.clone();
+        let present = self.core.raft.machine.call(move |machine| {
             (machine.present(past.image_before(u64::MAX).map(|(image, _)| image)), last_change(machine))
         });
         let (image, changed) = present.await;
@@ -122,8 +128,8 @@ impl TimeTravel {
     }
 
     fn layer_over(&self, image: Arc<dyn Image>) -> Result<(TemporaryDirectory, DatabaseFile), Error> {
-        let directory = self.temporaries.directory();
-        let disk = &*self.world.disk;
+        let directory = self.core.temporaries.directory();
+        let disk = &*self.core.world.disk;
         let file = disk
             .create_dir(directory.path())
             .and_then(|()| DatabaseFile::over(image, disk, directory.path().join("base.sqlite")));

@@ -19,11 +19,11 @@ use tokio::time::Instant;
 use super::RestoredPoint;
 use super::{DatabaseCopy, TimeTravel};
 use crate::Error;
+use crate::lifecycle::core::Core;
 use crate::past::writes::AppliedLog;
 use crate::statements::execute::Executor;
 use crate::statements::write_lock::Hold;
 use crate::transfers::load::Loads;
-use crate::transfers::temporaries::Temporaries;
 use crate::transfers::upload::{Received, Uploads, measure};
 use later::LaterWrites;
 pub use later::{ArchivedPast, NextEntry};
@@ -166,8 +166,7 @@ impl UndoRequest {
 
 /// Compares the database with copies of it and reverts it to them, for one client.
 pub struct Undo {
-    pub(crate) world: World,
-    pub(crate) temporaries: Arc<Temporaries>,
+    pub(crate) core: Arc<Core>,
     pub(crate) executor: Arc<Executor>,
     pub(crate) time_travel: Arc<TimeTravel>,
     pub(crate) uploads: Arc<Uploads>,
@@ -278,7 +277,7 @@ impl Undo {
             let ending = match settled.unwrap_or_else(|panicked| Err(panicked.into())) {
                 Ok(Ok(Settlement::Unchanged)) => None,
                 Ok(Ok(Settlement::Revised(revised, Some(bytes)))) if rule.accepts(&revised) => {
-                    self.world.chaos.note(Event::UndoSettled);
+                    self.core.world.chaos.note(Event::UndoSettled);
                     report = revised;
                     settlement = bytes;
                     None
@@ -310,10 +309,10 @@ impl Undo {
     /// stays at the same path until that load has ended.
     async fn prepare(&self, plan: &mut Option<TemporaryFile>) -> Result<Prepared, Error> {
         self.executor.check_writable()?;
-        let disk = self.world.disk.clone();
+        let disk = self.core.world.disk.clone();
         let path: PathBuf = plan.as_ref().expect("there is a plan").path().into();
-        let is_sent_ahead = self.world.chaos.should_inject("undo: a small plan travels as a load");
-        let lane = Lane::background(&*self.world.lanes, "load", ());
+        let is_sent_ahead = self.core.world.chaos.should_inject("undo: a small plan travels as a load");
+        let lane = Lane::background(&*self.core.world.lanes, "load", ());
         let source = path.clone();
         let read =
             lane.call(move |()| read_up_to(&*disk, &source, if is_sent_ahead { 0 } else { PLAN_BYTES_MAX })).await;
@@ -321,7 +320,7 @@ impl Undo {
             return Ok(Prepared::InEntry(bytes));
         }
         let mut received = self.uploads.measure(&path).await?;
-        self.executor.free_space.ensure_free(received.length.saturating_mul(2))?;
+        self.core.free_space.ensure_free(received.length.saturating_mul(2))?;
         received.content = LoadContent::Undo;
         let load_id = self.loads.stage(plan.take().expect("there is a plan"), &received).await?;
         Ok(Prepared::Staged(load_id, received))
@@ -365,9 +364,9 @@ impl Undo {
     pub async fn replace_with(self, step: UndoStep, permit: impl Send + Sync + 'static) -> Result<u64, Error> {
         let permit = Arc::new(permit);
         let copy = step.before;
-        let World { disk, lanes, .. } = DatabaseFile::world(&self.world, [&copy.file]);
+        let World { disk, lanes, .. } = DatabaseFile::world(&self.core.world, [&copy.file]);
         // Copy the file, because the load consumes its file, and other requests may still be reading the original.
-        let file = self.temporaries.file("upload");
+        let file = self.core.temporaries.file("upload");
         let lane = Lane::background(&*lanes, "load", permit.clone());
         let copied = lane.call_cancellable(move |_| {
             let pin = Pins::default().take(&copy.file.path, disk.sqlite_vfs()).map_err(io::Error::other)?;

@@ -45,8 +45,8 @@ pub(super) fn is_vacuum(request: &Execute) -> bool {
 impl Executor {
     /// Whether a VACUUM is divided into parts now.
     pub(crate) fn vacuums_in_parts(&self) -> bool {
-        let is_large = self.free_space.used().is_ok_and(|bytes| bytes >= DATABASE_BYTES_MIN);
-        is_large || self.world.chaos.should_inject("VACUUM in parts")
+        let is_large = self.core.free_space.used().is_ok_and(|bytes| bytes >= DATABASE_BYTES_MIN);
+        is_large || self.core.world.chaos.should_inject("VACUUM in parts")
     }
 
     /// Runs a VACUUM to its end, even if the client disconnects. Returns `None` if this database can't be vacuumed in
@@ -70,7 +70,7 @@ impl Executor {
     async fn vacuum_to_the_end(&self, author: Option<&Author>) -> Result<Option<(Executed, u64)>, Error> {
         let began = Instant::now();
         let mut last = 0;
-        let bytes = if self.world.chaos.should_inject("VACUUM in tiny parts") { 1 } else { PART_BYTES };
+        let bytes = if self.core.world.chaos.should_inject("VACUUM in tiny parts") { 1 } else { PART_BYTES };
         for round in 0..ROUNDS_MAX {
             let mut from = None;
             let packs = round == 0;
@@ -80,7 +80,7 @@ impl Executor {
                 // A part must not use up the reserved disk space. In the worst case it sorts the whole list of free
                 // pages, which writes less than a hundredth of the database.
                 let growth_bytes = self.proposer.allowance()?.growth_bytes;
-                if growth_bytes > 0 && growth_bytes < self.free_space.used().unwrap_or(0) / 100 {
+                if growth_bytes > 0 && growth_bytes < self.core.free_space.used().unwrap_or(0) / 100 {
                     return Err(Error::DiskLow);
                 }
                 self.proposer.enqueue(None).await?.finish();
@@ -112,15 +112,15 @@ impl Executor {
 
     fn timed_out(&self) -> (Executed, u64) {
         let results = vec![StatementResult::Error("execute timeout".into())];
-        let last = self.observed.get().last_command;
+        let last = self.core.observed.get().last_command;
         (Executed { results, ..Executed::default() }, last.map_or(0, |last| last.index))
     }
 
     /// Returns the result that the client would get from SQLite's own VACUUM.
     async fn vacuumed(&self, began: Instant) -> Executed {
-        self.world.chaos.note(Event::VacuumDoneInParts);
-        self.metrics.db.executions.increment();
-        let mut result = self.machine.call(|machine| machine.last_written()).await;
+        self.core.world.chaos.note(Event::VacuumDoneInParts);
+        self.core.metrics.db.executions.increment();
+        let mut result = self.core.raft.machine.call(|machine| machine.last_written()).await;
         if let StatementResult::Write { elapsed, .. } = &mut result {
             *elapsed = began.elapsed();
         }

@@ -66,7 +66,7 @@ impl Loads {
         if body_kind(&head) == BodyKind::Gzip {
             return Err(Error::InvalidData("gzip-compressed, decompress it first".into()));
         }
-        let file = self.temporaries.file("boot");
+        let file = self.core.temporaries.file("boot");
         let path = file.path().to_path_buf();
         let body = stream::iter([Ok(Bytes::from(head))]).chain(body);
         let received =
@@ -85,17 +85,17 @@ impl Loads {
     }
 
     async fn swap(&self, file: TemporaryFile, sha256: String) -> Result<(), Error> {
-        let lane = Lane::start(&*self.world.lanes, "boot", ());
-        let disk = self.world.disk.clone();
+        let lane = Lane::start(&*self.core.world.lanes, "boot", ());
+        let disk = self.core.world.disk.clone();
         let path = file.path().to_path_buf();
         let prepared = lane.call(move |_| check::prepare(&*disk, &path)).await;
         prepared.map_err(Error::database("preparing the new database"))?;
 
         self.archive.wait_for_archive(ARCHIVE_TIMEOUT).await;
-        let spool = self.world.entropy.next_u64();
-        self.raft.machine.call(move |machine| machine.add_spool(Spool { id: spool, file })).await;
+        let spool = self.core.world.entropy.next_u64();
+        self.core.raft.machine.call(move |machine| machine.add_spool(Spool { id: spool, file })).await;
         let _no_joins = self.members.join_lock.lock().await;
-        let boot = Kind::Boot(Boot { spool, incarnation: draw_id(&self.world), sha256 });
+        let boot = Kind::Boot(Boot { spool, incarnation: draw_id(&self.core.world), sha256 });
         let index = match self.propose(boot).await {
             Ok(Proposed { index, response: Response::Done }) => index,
             Ok(Proposed { response: Response::Refused(Refusal::LoadInProgress), .. }) => {
@@ -106,14 +106,14 @@ impl Loads {
             }
             Ok(Proposed { response, .. }) => return Err(Error::LoadUnknown(refusal(&response))),
             Err(error) => {
-                self.raft.machine.call(move |machine| machine.forget_spool(spool)).await;
+                self.core.raft.machine.call(move |machine| machine.forget_spool(spool)).await;
                 return Err(error);
             }
         };
         tracing::info!("/boot replaced the database, at log entry {index}");
-        self.readers.close_stale();
+        self.core.readers.close_stale();
         // If the purge fails, the next start repeats it.
-        let purged = self.raft.purge_before_boot(index, PURGE_TIMEOUT).await;
+        let purged = self.core.raft.purge_before_boot(index, PURGE_TIMEOUT).await;
         purged.map_err(|error| Error::LoadUnknown(format!("database replaced, but the old log isn't purged: {error}")))
     }
 }

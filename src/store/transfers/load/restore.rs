@@ -74,8 +74,8 @@ impl Attempt {
         if store.consistency().was_written() {
             return Err(Error::Changed);
         }
-        let files = AttemptFiles::new(&loads.world.disk, &store.backups().paths, number);
-        let lane = Lane::start(&*loads.world.lanes, "boot", files.clone());
+        let files = AttemptFiles::new(&loads.core.world.disk, &loads.core.paths, number);
+        let lane = Lane::start(&*loads.core.world.lanes, "boot", files.clone());
         Ok(Self { store: store.clone(), loads, lane, files, term, began: Instant::now() })
     }
 
@@ -103,7 +103,7 @@ impl Attempt {
 
     /// Whether another leader has come further, so that this attempt only takes space.
     pub fn is_overtaken(&self) -> bool {
-        self.loads.raft.offered_attempt.load(Ordering::Relaxed) > self.number()
+        self.loads.core.raft.offered_attempt.load(Ordering::Relaxed) > self.number()
             || self.store.consistency().was_written()
             || self.store.awaits_database() && !self.store.damage().is_damaged()
     }
@@ -137,7 +137,8 @@ impl Attempt {
 
     /// Checks the file as far as that is necessary, and makes it durable. Returns its size.
     async fn seal(&self, path: &Path, provenance: Provenance) -> Result<u64, Error> {
-        let Loads { world, uploads, .. } = &self.loads;
+        let Loads { core, uploads, .. } = &self.loads;
+        let world = &core.world;
         let failed = Error::io("preparing the recovered database");
         let is_small = world.disk.stat(path).map_err(failed)?.size < QUICKLY_CHECKED_BYTES
             && !world.chaos.should_inject("recovery without a check");
@@ -163,7 +164,8 @@ impl Attempt {
 
     /// Sends the file to all members that aren't `holders` yet, side by side.
     async fn send_to_others(&self, holders: &mut BTreeSet<String>, size: u64) -> Result<(), Error> {
-        let Loads { world, raft, members, leadership, .. } = &self.loads;
+        let Loads { core, members, leadership, .. } = &self.loads;
+        let (world, raft) = (&core.world, &core.raft);
         let mut pins = Vec::new();
         let mut sending = FuturesUnordered::new();
         for Member { id, node, .. } in members.list().into_iter().filter(|member| !holders.contains(&member.id)) {
@@ -209,7 +211,7 @@ impl Attempt {
         let sender = Sender { term: Some(self.term), ..Sender::default() };
         match self.loads.proposer.propose_for(sender, Kind::Restore(restore), Limits::default()).await {
             Ok(Proposed { response: Response::Done, .. }) => {
-                self.loads.readers.close_stale();
+                self.loads.core.readers.close_stale();
                 self.loads.archive.wake();
                 // The log is purged only when a node joins, so that members with the file needn't get a snapshot.
                 Ok(())

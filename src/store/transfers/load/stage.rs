@@ -15,7 +15,7 @@ impl Loads {
     /// answer.
     pub(super) async fn staged_elsewhere(&self, load_id: u64, index: u64) -> Result<(), Error> {
         let others: Vec<(Target, String)> = {
-            let state = self.raft.state();
+            let state = self.core.raft.state();
             let is_other = |id: &NodeId| id.as_str() != self.members.id() && state.is_voter(id.as_str());
             let others = state.membership().nodes().filter(|(id, _)| is_other(id));
             let target = |id: &NodeId, node: &Node| Target { id: id.clone(), instance: node.instance.clone() };

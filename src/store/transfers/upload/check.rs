@@ -53,9 +53,9 @@ impl Uploads {
         let was_changed = findings.needs_rebuild();
         let mut warnings = Vec::new();
         if was_changed {
-            let disk = self.world.disk.clone();
+            let disk = self.core.world.disk.clone();
             let file = path.to_path_buf();
-            let lane = Lane::background(&*self.world.lanes, "check", permit.clone());
+            let lane = Lane::background(&*self.core.world.lanes, "check", permit.clone());
             warnings =
                 lane.call_cancellable(move |_| check::rebuild(&*disk, &file, &findings)).await.map_err(refusal)?;
             findings = self.find(path, permit).await?;
@@ -70,8 +70,8 @@ impl Uploads {
 
     /// Rebuilds what another SQLite has computed differently, in a file that is known to be as that SQLite wrote it.
     pub(crate) async fn rebuild_intact(&self, path: &Path) -> Result<(), Error> {
-        let (disk, path) = (self.world.disk.clone(), path.to_path_buf());
-        let lane = Lane::background(&*self.world.lanes, "check", ());
+        let (disk, path) = (self.core.world.disk.clone(), path.to_path_buf());
+        let lane = Lane::background(&*self.core.world.lanes, "check", ());
         for warning in lane.call(move |()| check::adapt(&*disk, &path, true)).await.map_err(refusal)? {
             tracing::warn!("check of a database file: {warning}");
         }
@@ -79,14 +79,15 @@ impl Uploads {
     }
 
     async fn find(&self, path: &Path, permit: impl Clone + Send + 'static) -> Result<Findings, Error> {
-        check::check_on_lanes(&self.world, path, permit).await.map_err(refusal)
+        check::check_on_lanes(&self.core.world, path, permit).await.map_err(refusal)
     }
 
     /// Returns the length and the checksums of a file.
     pub(crate) async fn measure(&self, path: &Path) -> Result<Received, Error> {
-        let disk = self.world.disk.clone();
+        let disk = self.core.world.disk.clone();
         let path = path.to_path_buf();
-        let measured = Lane::background(&*self.world.lanes, "load", ()).call(move |()| measure(&*disk, &path)).await;
+        let measured =
+            Lane::background(&*self.core.world.lanes, "load", ()).call(move |()| measure(&*disk, &path)).await;
         measured.map_err(Error::io("reading the file to load"))
     }
 }

@@ -49,15 +49,15 @@ impl Uploads {
             // To run a statement, a node needs twice its length in memory (`src/db/writes/load_text.rs`).
             bytes => dump::LENGTH_MAX.min(bytes as usize / 2),
         };
-        let length_max = length_max.min((self.world.host.memory_left() / STATEMENT_COPIES) as usize);
-        let has_foreign_keys = self.observed.get().applied.foreign_keys;
+        let length_max = length_max.min((self.core.world.host.memory_left() / STATEMENT_COPIES) as usize);
+        let has_foreign_keys = self.core.observed.get().applied.foreign_keys;
         let options = Options {
             length_max,
             preparing_max: self.proposer.preparing_bytes(),
             has_foreign_keys,
             ..Options::default()
         };
-        let lane = Lane::background(&*self.world.lanes, "receive", ());
+        let lane = Lane::background(&*self.core.world.lanes, "receive", ());
         let converter = self.converter(LAYERS_MAX + 1);
         let taken = lane.call_cancellable(move |()| {
             let _permit = permit;
@@ -72,8 +72,13 @@ impl Uploads {
         if !text.depends_on_encoding {
             return Ok(());
         }
-        let here =
-            self.machine.call(|machine| machine.text_encoding()).await.map_err(|fault| self.fatal.stop(fault))?;
+        let here = self
+            .core
+            .raft
+            .machine
+            .call(|machine| machine.text_encoding())
+            .await
+            .map_err(|fault| self.core.fatal.stop(fault))?;
         if here == text.text_encoding {
             return Ok(());
         }
@@ -88,8 +93,8 @@ impl Uploads {
 
     /// Returns a converter that may create this many temporary files.
     pub(crate) fn converter(&self, files: usize) -> Converter {
-        let paths = (0..files).map(|_| self.temporaries.path("upload")).collect();
-        Converter { disk: self.world.disk.clone(), space: self.free_space.clone(), paths }
+        let paths = (0..files).map(|_| self.core.temporaries.path("upload")).collect();
+        Converter { disk: self.core.world.disk.clone(), space: self.core.free_space.clone(), paths }
     }
 
     /// Returns the error for the client.

@@ -23,9 +23,9 @@ const STATEMENT_BYTES_MAX: usize = 16 << 20;
 
 impl Uploads {
     pub(crate) async fn outline(&self, path: &Path) -> Result<Outline, Error> {
-        let disk = self.world.disk.clone();
+        let disk = self.core.world.disk.clone();
         let path = path.to_path_buf();
-        let lane = Lane::background(&*self.world.lanes, "check", ());
+        let lane = Lane::background(&*self.core.world.lanes, "check", ());
         let outlined = lane.call(move |()| outline(&*disk.open(&path, Open::Read)?));
         outlined.await.map_err(Error::io("reading the file to load"))
     }

@@ -77,14 +77,14 @@ impl Uploads {
     where
         S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
     {
-        let file = self.temporaries.file("upload");
+        let file = self.core.temporaries.file("upload");
         let path = file.path().to_path_buf();
         let Some(received) = self.receive(body, announced, super::Copies::AlsoInLog, path).await? else {
             return Ok(Err(ImportError::Unusable("the file is empty".into())));
         };
         let limits = Limits { row: memory / ROW_GROWTH, workbook: Some(memory as u64) };
         let converter = self.converter(LAYERS_MAX + 1);
-        let lane = Lane::background(&*self.world.lanes, "receive", ());
+        let lane = Lane::background(&*self.core.world.lanes, "receive", ());
         let read = lane.call_cancellable(move |()| {
             let _permit = permit;
             // If a damaged file makes a parser panic, only this request must fail, and not the node.
@@ -101,7 +101,7 @@ impl Uploads {
     /// Streams the content of `text`. Its temporary file is removed when the stream is dropped.
     pub fn read_text(&self, text: SqlText) -> impl Stream<Item = io::Result<Bytes>> + Send + use<> {
         let SqlText { file, opened, length, .. } = text;
-        let lane = Lane::background(&*self.world.lanes, "send", opened);
+        let lane = Lane::background(&*self.core.world.lanes, "send", opened);
         stream::unfold((lane, file, 0), move |(lane, file, offset)| async move {
             let size = CHUNK_SIZE.min((length - offset) as usize);
             if size == 0 {

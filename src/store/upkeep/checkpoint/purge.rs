@@ -90,13 +90,13 @@ impl Checkpointer {
     pub(super) fn retention(&self, checkpoint: u64, window: u64) -> Retention {
         let mut followers = Vec::new();
         let mut away = Vec::new();
-        for Follower { answered, matched, .. } in self.raft.state().followers() {
-            let is_away = answered.is_none_or(|ago| ago > self.options.checkpoint.away_after);
+        for Follower { answered, matched, .. } in self.core.raft.state().followers() {
+            let is_away = answered.is_none_or(|ago| ago > self.core.options.checkpoint.away_after);
             let nodes = if is_away { &mut away } else { &mut followers };
             nodes.push(matched.unwrap_or(0));
         }
         let archived = {
-            let observed = self.observed.get();
+            let observed = self.core.observed.get();
             let oldest_load = observed.applied.unarchived_loads.first().map_or(u64::MAX, |load| load.load_id);
             let needed = observed.applied.archived.min(oldest_load);
             (!observed.applied.timeline.is_empty()).then_some(needed)
@@ -104,14 +104,14 @@ impl Checkpointer {
         Retention {
             checkpoint,
             window,
-            log_bytes: self.raft.log.stats().bytes,
+            log_bytes: self.core.raft.log.stats().bytes,
             // If the size can't be read, as little of the log as possible is kept.
-            database_bytes: self.free_space.used().unwrap_or(0),
+            database_bytes: self.core.free_space.used().unwrap_or(0),
             followers,
             away,
-            outgoing: self.raft.network.snapshots.outgoing.oldest(),
+            outgoing: self.core.raft.network.snapshots.outgoing.oldest(),
             archived,
-            free: self.free_space.bytes().unwrap_or(0),
+            free: self.core.free_space.bytes().unwrap_or(0),
         }
     }
 }

@@ -64,7 +64,7 @@ impl Damage {
             self.scrub(scrub, started).await;
         }
         // A standby can repair itself only until its promotion, for which it may just have been started.
-        let mut rest = if self.options.follows { Duration::ZERO } else { REST_MIN };
+        let mut rest = if self.core.options.follows { Duration::ZERO } else { REST_MIN };
         let mut known = None;
         loop {
             // Newly found corruption starts the next pass at once, because the pass may show that the node can repair
@@ -87,25 +87,25 @@ impl Damage {
 
     /// Returns the size of the main file in bytes, or 0 if that isn't known.
     fn size(&self) -> u64 {
-        self.world.disk.stat(&self.paths.main(self.readers.generation())).map_or(0, |stat| stat.size)
+        self.core.world.disk.stat(&self.core.paths.main(self.core.readers.generation())).map_or(0, |stat| stat.size)
     }
 
     /// Limits `rest` to `-attest-int`. An operator who has the nodes compared often wants corruption to be found just
     /// as quickly.
     fn at_most_attest_interval(&self, rest: Duration) -> Duration {
-        let interval = self.options.maintenance.attest;
+        let interval = self.core.options.maintenance.attest;
         if interval.is_zero() { rest } else { rest.min(interval) }
     }
 
     async fn begin_scrub(&self) -> Option<Scrub> {
-        self.raft.machine.call(|machine| machine.scrub()).await
+        self.core.raft.machine.call(|machine| machine.scrub()).await
     }
 
     /// Makes one pass, and acts on its result. `started` is when the process started.
     async fn scrub(&self, scrub: Scrub, started: Instant) {
         let generation = scrub.generation();
         let before = self.report().get();
-        let lane = Lane::background(&*self.world.lanes, "scrub", scrub);
+        let lane = Lane::background(&*self.core.world.lanes, "scrub", scrub);
         let scrubbed = self.read_all(&lane, generation).await;
         // If the file was replaced during the pass, the new file already has all its checksums.
         let is_complete = scrubbed.is_none() || lane.call(|scrub| scrub.has_all_checksums()).await;
@@ -115,7 +115,7 @@ impl Damage {
         if scrubbed != Some(Scrubbed::All) || !is_complete {
             return;
         }
-        self.scrubbing.lock().sound_at = Some(self.world.clock.now());
+        self.scrubbing.lock().sound_at = Some(self.core.world.clock.now());
         if let Some(before) = before {
             self.recover(generation, &before.text, started).await;
         }
@@ -124,7 +124,7 @@ impl Damage {
     /// Returns `None` if the file was replaced meanwhile.
     async fn read_all(&self, lane: &Lane<Scrub>, generation: u64) -> Option<Scrubbed> {
         let mut failures = 0;
-        while self.readers.generation() == generation {
+        while self.core.readers.generation() == generation {
             let began = Instant::now();
             match lane.call(Scrub::step).await {
                 Ok(Scrubbed::More) => {
@@ -149,7 +149,7 @@ impl Damage {
     /// happens if the corruption was in the WAL, if a checkpoint has overwritten the bad page, or if the error came
     /// from a cable or a cache.
     async fn recover(&self, generation: u64, finding: &str, started: Instant) {
-        let decided = self.raft.machine.call(move |machine| {
+        let decided = self.core.raft.machine.call(move |machine| {
             let is_same = machine.current().generation() == generation;
             (is_same && machine.forget_damage(), is_same && machine.can_rebuild())
         });
@@ -164,14 +164,14 @@ impl Damage {
             (false, true) if !self.may_be_repaired() => {
                 // Limit the rate of restarts, in case the disk corrupts every new WAL.
                 sleep_until(started + REST_MIN).await;
-                if self.readers.generation() != generation {
+                if self.core.readers.generation() != generation {
                     return;
                 }
                 self.needs_restart.store(true, Ordering::Relaxed);
                 let why = format!(
                     "{finding}, but the main file is undamaged, and the log has all writes since; check the disk"
                 );
-                self.fatal.stop(Fault(why));
+                self.core.fatal.stop(Fault(why));
             }
             _ => {}
         }

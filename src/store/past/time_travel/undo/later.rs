@@ -71,7 +71,7 @@ impl Undo {
             timeline: writes.and_then(|writes| writes.timeline.clone()),
             index: writes.map_or(0, |writes| if is_narrowed { writes.first.index } else { writes.last.index + 1 }),
         };
-        LaterWrites { file: Arc::new(self.temporaries.file("upload")), next, replays: 0 }
+        LaterWrites { file: Arc::new(self.core.temporaries.file("upload")), next, replays: 0 }
     }
 
     /// Replays the `later` writes up to the entry `last`, for the states on `lane`. Returns whether they have rewritten
@@ -91,7 +91,7 @@ impl Undo {
                 lane: lane.clone(),
                 last_own: own.map_or(0, |own| own.last.index),
                 selection: step.selection.clone(),
-                reverted: self.log.observed.get().applied.undos.reverted(next.timeline.as_deref()),
+                reverted: self.core.observed.get().applied.undos.reverted(next.timeline.as_deref()),
                 first_number: later.replays << INDEX_BITS,
             };
             later.replays += 1;

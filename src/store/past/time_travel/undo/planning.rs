@@ -59,23 +59,24 @@ impl Undo {
         will_settle: bool,
         permit: impl Send + 'static,
     ) -> Result<Result<Planned, undo::Error>, Error> {
-        self.executor.free_space.ensure_space_for_layer()?;
+        self.core.free_space.ensure_space_for_layer()?;
         let Present { file: now, directory, changed } = self.time_travel.present().await?;
-        let plan = self.temporaries.file("upload");
+        let plan = self.core.temporaries.file("upload");
         let before = step.before.file.clone();
         let after = step.after.as_ref().map(|after| after.file.clone());
-        let World { disk, lanes, .. } = DatabaseFile::world(&self.world, [&before, &now].into_iter().chain(&after));
+        let World { disk, lanes, .. } =
+            DatabaseFile::world(&self.core.world, [&before, &now].into_iter().chain(&after));
         let files = StateFiles {
-            disk: self.world.disk.clone(),
+            disk: self.core.world.disk.clone(),
             vfs: disk.sqlite_vfs().into(),
             before,
             after,
             now,
             directory: directory.path().into(),
-            room: self.executor.free_space.bytes().unwrap_or(u64::MAX) / SCRATCH_PART,
+            room: self.core.free_space.bytes().unwrap_or(u64::MAX) / SCRATCH_PART,
             deletions: self.deletions(step),
         };
-        let earlier = step.undone.as_ref().and_then(|it| self.log.observed.get().applied.undos.of(it).cloned());
+        let earlier = step.undone.as_ref().and_then(|it| self.core.observed.get().applied.undos.of(it).cloned());
         let stop = StopGuard::default();
         let handle = stop.handle();
         let mut settler = Settler { lane: Lane::background(&*lanes, "compare", None), watches: false, _stop: stop };
@@ -142,7 +143,7 @@ impl Undo {
         }
         let deletions = self.deletions(step);
         let before = step.before.clone();
-        let disk = self.world.disk.clone();
+        let disk = self.core.world.disk.clone();
         let settling = settler.lane.call(move |kept| {
             let _directory = directory;
             let mut open = kept.take().expect("a settler has open states");
