@@ -1,6 +1,12 @@
 //! The state that the machine publishes after each batch of entries. It can be read while the writer's lane is busy.
+//!
+//! A task can wait for a change. The statements of clients don't wake it, except for the first that changes the database,
+//! so a waiting task costs a write nothing. Don't wait for what such statements change, such as `last_change`.
+
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::timeout;
 
 use super::applied::Applied;
 use super::types::LogId;
@@ -51,6 +57,26 @@ impl Published {
     /// holding the first: it could wait for the writer, which waits for the first, and that is a deadlock.
     pub fn get(&self) -> watch::Ref<'_, Observed> {
         self.0.borrow()
+    }
+
+    /// Waits until `is_so` returns true. It must depend on nothing but the state.
+    pub async fn wait_until(&self, is_so: impl FnMut(&Observed) -> bool) {
+        let mut changes = self.0.subscribe();
+        drop(changes.wait_for(is_so).await.expect("`self` has the sender"));
+    }
+
+    /// Waits until `is_done` returns true, which may also depend on things that wake nobody. It is called after each
+    /// change of the state, and at least once in each `interval`.
+    pub async fn wait_or_poll(&self, interval: Duration, mut is_done: impl FnMut() -> bool) {
+        let mut changes = self.0.subscribe();
+        while !is_done() {
+            let _ = timeout(interval, changes.changed()).await;
+        }
+    }
+
+    /// Wakes the tasks that wait for a change.
+    pub(crate) fn wake(&self) {
+        self.0.send_modify(|_| {});
     }
 
     /// Changes the state in place. Wakes nobody.

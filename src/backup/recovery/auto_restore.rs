@@ -167,15 +167,10 @@ impl Restore {
                 *restorer = Some(leader.id);
             }
         };
-        let written = async {
-            while !self.store.consistency().was_written() {
-                sleep(POLL_INTERVAL).await;
-            }
-        };
         tokio::select! {
             biased;
             () = self.store.wait_for_leadership() => {}
-            () = written => {}
+            () = self.store.consistency().wait_until_written() => {}
             // `wait_for_role_change` is polled first, so it also sees a change that happens during the request.
             _ = join(self.store.wait_for_role_change(), asking) => {}
         }

@@ -25,7 +25,7 @@ use crate::types::{Entry, LogId, StoredMembership};
 use rqlite_base::world::{Origin, UnixTime};
 use rqlite_db::changes::Removed;
 use rqlite_db::checksums;
-use rqlite_db::command::Command;
+use rqlite_db::command::{Command, Kind};
 use rqlite_db::database::Fault;
 use rqlite_db::execute::Executed;
 use rqlite_db::growth;
@@ -63,6 +63,8 @@ struct Batch {
     marks: Vec<IndexedDigest>,
     /// The last entry that held a command, and when it was proposed.
     last_command: Option<(LogId, UnixTime)>,
+    /// Whether an entry was anything but a client's statements or a strong read.
+    has_rare_entry: bool,
     committed: Committed,
 }
 
@@ -109,6 +111,7 @@ impl Machine {
             }
             attempt.begin(first, first + entries.len() as u64 - 1);
         }
+        let was_written = self.applied.last_change.is_some();
         let mut batch = Batch::default();
         let applied = self.unless_faulted(|machine| {
             checksums::forget_met_damage();
@@ -153,7 +156,11 @@ impl Machine {
         let known = entries.iter().zip(&batch.responses).filter(|(_, done)| **done != Response::PassedOver);
         known.for_each(|((entry, _), done)| outcomes.note(entry.log_id.index, done));
         drop(outcomes);
-        self.observe(batch.last_command);
+        if batch.has_rare_entry || !was_written {
+            self.observe(batch.last_command);
+        } else {
+            self.observe_quietly(batch.last_command);
+        }
         Ok(batch.responses)
     }
 
@@ -233,6 +240,7 @@ impl Machine {
         }
         let at = |fault: Fault| Fault(format!("cannot apply log entry {}: {}", log_id.index, fault.0));
         let mut write = None;
+        batch.has_rare_entry |= !matches!(entry.payload, EntryPayload::Normal(_));
         let response = match &entry.payload {
             EntryPayload::Blank => Response::Done,
             EntryPayload::Membership(membership) => {
@@ -254,6 +262,10 @@ impl Machine {
                 let began = Instant::now();
                 let command = Command::decode(payload.0.clone())
                     .map_err(|error| at(Fault(format!("it can't be decoded ({error}); is this rqlited too old?"))))?;
+                batch.has_rare_entry |= !matches!(
+                    command.kind,
+                    Some(Kind::Execute(_) | Kind::Request(_) | Kind::Transaction(_) | Kind::Barrier(_))
+                );
                 let time = UnixTime::from_millis(command.time_ms);
                 if self.applied.format_version >= runs::FORMAT_VERSION {
                     write = runs::write_seed(&command);

@@ -11,9 +11,15 @@ impl Machine {
         &self.observed
     }
 
-    /// Updates what [`Machine::observed`] shows. `command` is the last entry that held a command, and the time when it
-    /// was proposed.
+    /// Updates what [`Machine::observed`] shows, and wakes the tasks that wait for a change. `command` is the last entry
+    /// that held a command, and the time when it was proposed.
     pub(super) fn observe(&mut self, command: Option<(LogId, UnixTime)>) {
+        self.observe_quietly(command);
+        self.observed.wake();
+    }
+
+    /// Like [`Machine::observe`], but wakes nobody.
+    pub(super) fn observe_quietly(&mut self, command: Option<(LogId, UnixTime)>) {
         let database_bytes = self.database.writer().size();
         self.current.set_schema_changes(self.database.writer().schema_changes());
         self.observed.update(|observed| {
@@ -49,5 +55,38 @@ impl Machine {
             let look = Look { index, origin, connection, state: &state, open_load };
             if applied.following.is_some() { chaos.restored(&look) } else { chaos.applied(&look) }
         });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::pin::pin;
+
+    use futures::FutureExt;
+
+    use crate::machine::fixture::{entry, execute, machine};
+    use rqlite_db::command::{Kind, Settings};
+
+    #[test]
+    fn of_all_writes_only_the_first_wakes_a_waiting_task() {
+        let (mut machine, _directory) = machine();
+        let published = machine.observed().clone();
+        let has_looked = Cell::new(false);
+        let mut waiting = pin!(published.wait_until(|_| {
+            has_looked.set(true);
+            false
+        }));
+        let mut is_woken = || waiting.as_mut().now_or_never().is_none() && has_looked.take();
+        assert!(is_woken());
+        for (index, kind, wakes) in [
+            (1, execute("CREATE TABLE t(v)"), true),
+            (2, execute("INSERT INTO t VALUES(1)"), false),
+            (3, Kind::Settings(Settings { archived: Some(2), ..Settings::default() }), true),
+        ] {
+            machine.apply(entry(index, kind), true).unwrap();
+            assert_eq!(&published.get().applied, machine.applied());
+            assert_eq!(is_woken(), wakes, "entry {index}");
+        }
     }
 }

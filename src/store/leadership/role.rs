@@ -142,6 +142,12 @@ impl Leadership {
         }
     }
 
+    /// Waits until `is_done` returns true, or until this node doesn't lead. A change of the replicated state is noticed
+    /// at once, and anything else within [`POLL_INTERVAL`].
+    pub(crate) async fn lead_until(&self, is_done: impl Fn() -> bool) {
+        self.core.observed.wait_or_poll(POLL_INTERVAL, || is_done() || !self.is_leader()).await;
+    }
+
     /// Waits until the term, the known leader or this node's role differs from what it is now. A lease that expires
     /// counts as a change. Writes don't wake the task. Once Raft has stopped, this never returns.
     pub async fn wait_for_role_change(&self) {

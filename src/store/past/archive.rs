@@ -51,8 +51,8 @@ use stop::Stage;
 /// How often a boot or a stop checks whether the archive has caught up.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How often a time-travel query checks whether the archive has an entry.
-const QUERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// How often a time-travel query asks for an upload while the archive lacks its entry.
+const ASK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Pause before retrying the proposal that ends the archive.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -508,23 +508,22 @@ impl Archive {
     /// Waits until the archive has every change of the database up to the entry at `index`. Returns the index up to
     /// which the archive must be replayed to reach that state, or `None` if the wait takes longer than `timeout`.
     pub async fn wait_until_archived(&self, index: u64, timeout: Duration) -> Option<u64> {
-        let began = Instant::now();
-        loop {
-            let (changed, archived) = {
-                let observed = self.core.observed.get();
-                (observed.applied.last_change.map_or(0, |id| id.index), observed.applied.archived)
-            };
-            let wanted = index.min(changed);
-            if archived >= wanted {
-                return Some(wanted);
+        let reached = || {
+            let observed = self.core.observed.get();
+            let wanted = index.min(observed.applied.last_change.map_or(0, |id| id.index));
+            (observed.applied.archived >= wanted).then_some(wanted)
+        };
+        let mut end = None;
+        let waiting = self.core.observed.wait_or_poll(ASK_INTERVAL, || {
+            end = reached();
+            if end.is_none() {
+                // Only the leader uploads. On other nodes, this has no effect.
+                self.wake();
             }
-            if began.elapsed() >= timeout {
-                return None;
-            }
-            // Only the leader uploads. On other nodes, this has no effect, and the loop just waits for the leader.
-            self.archive_wanted.notify_one();
-            sleep(QUERY_POLL_INTERVAL).await;
-        }
+            end.is_some()
+        });
+        let _ = tokio::time::timeout(timeout, waiting).await;
+        end
     }
 
     /// Makes the archiver upload now instead of after its interval.

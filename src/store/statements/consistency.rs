@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
 
 use super::proposer::Proposer;
 use super::shared_answer::SharedAnswer;
@@ -23,9 +22,6 @@ use rqlite_raft::types::LogId;
 
 /// How long a leader without a valid read lease waits for a quorum to confirm it.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How often a waiting task checks whether a new leader's settings are applied.
-const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -193,17 +189,13 @@ impl Consistency {
         if !self.proposer.has_only_abandoned() {
             self.check_has_writes()?;
         }
-        let began = Instant::now();
-        while !self.proposer.has_writable_format() {
-            if !self.leadership.is_leader() {
-                return Err(Error::LeaderNotFound);
-            }
-            if began.elapsed() > timeout {
-                return Err(Error::NotReady);
-            }
-            sleep(SETTINGS_POLL_INTERVAL).await;
+        let is_raised = || self.proposer.has_writable_format();
+        let waited = Box::pin(tokio::time::timeout(timeout, self.leadership.lead_until(is_raised))).await;
+        match waited {
+            _ if is_raised() => Ok(()),
+            Ok(()) => Err(Error::LeaderNotFound),
+            Err(_) => Err(Error::NotReady),
         }
-        Ok(())
     }
 
     async fn confirm_leadership(&self, timeout: Duration) -> Result<(), Error> {
@@ -276,9 +268,7 @@ impl Consistency {
             // worthwhile.
             let waiting = async {
                 let _ = self.core.raft.wait_applied(self.ready_at.map(|last| last.index), timeout).await;
-                while self.awaits_settings() {
-                    sleep(SETTINGS_POLL_INTERVAL).await;
-                }
+                self.leadership.lead_until(|| !self.awaits_settings()).await;
             };
             let _ = Box::pin(tokio::time::timeout(timeout, waiting)).await;
             if !self.is_ready() {
@@ -336,6 +326,11 @@ impl Consistency {
     /// Whether anything was ever written to the database.
     pub fn was_written(&self) -> bool {
         self.core.observed.get().applied.last_change.is_some()
+    }
+
+    /// Waits until [`Consistency::was_written`] is true.
+    pub async fn wait_until_written(&self) {
+        self.core.observed.wait_until(|observed| observed.applied.last_change.is_some()).await;
     }
 
     /// Waits until everything up to `index` is applied here. Returns false if that takes longer than `timeout`.

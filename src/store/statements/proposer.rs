@@ -159,20 +159,18 @@ impl Proposer {
     /// that up, so this function waits. Otherwise the first writes of a new cluster would ignore `-fk`, and their
     /// changes wouldn't be recorded.
     async fn is_prepared(&self) -> bool {
-        let began = Instant::now();
-        loop {
+        let is_prepared = || {
             let captures = self.core.observed.get().applied.captures;
-            if self.applies_all_entries()
+            self.applies_all_entries()
                 && self.has_writable_format()
                 && (captures || !self.core.options.delivers_changes)
-            {
-                return true;
-            }
-            if began.elapsed() > PREPARE_TIMEOUT || !self.leadership.is_leader() {
-                return false;
-            }
-            sleep(Duration::from_millis(1)).await;
+        };
+        if is_prepared() {
+            return true;
         }
+        // The future is boxed, so that writes that don't wait don't have to copy it.
+        let _ = Box::pin(timeout(PREPARE_TIMEOUT, self.leadership.lead_until(is_prepared))).await;
+        is_prepared()
     }
 
     /// Whether the cluster's format version is one that this program writes. That of a new cluster, and of the data of
