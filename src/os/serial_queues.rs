@@ -43,7 +43,11 @@ const SPARE_BYTES: u64 = 40 << 20;
 /// The watchdog runs no SQL, so it doesn't need the large stack of a lane, all of which counts against `ulimit -d`.
 const WATCHDOG_STACK_BYTES: usize = 512 << 10;
 
-/// A thread that has had nothing to do for this long ends. The watchdog pauses after the same time.
+/// The watchdog pauses when there has been nothing to watch for this long. The time is short, because even an idle node
+/// reads now and then.
+const WATCHDOG_IDLE_TIMEOUT: Duration = Duration::from_millis(50);
+
+/// A thread that has had nothing to do for this long ends.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The threads of all serial queues.
@@ -233,8 +237,8 @@ impl Pool {
         }
     }
 
-    /// The watchdog: lets other threads replace those that are busy for long. Returns when there have been no runs for
-    /// [`IDLE_TIMEOUT`].
+    /// The watchdog: lets other threads replace those that are busy for long. Returns when there has been nothing to
+    /// watch for [`WATCHDOG_IDLE_TIMEOUT`].
     fn watch(self: &Arc<Self>) {
         let mut runs = 0;
         let mut since = Instant::now();
@@ -248,11 +252,11 @@ impl Pool {
                 // Spawning an empty task wakes another tokio thread, which then polls the network and the timers.
                 drop(runtime.spawn(async {}));
             }
-            if state.runs != runs || !state.counted.is_empty() {
+            if state.runs != runs || state.needs_watchdog() {
                 runs = state.runs;
                 since = Instant::now();
             }
-            let is_over = since.elapsed() > IDLE_TIMEOUT;
+            let is_over = since.elapsed() > WATCHDOG_IDLE_TIMEOUT;
             state.is_watched = !is_over;
             self.call(state);
             if is_over {
@@ -263,6 +267,11 @@ impl Pool {
 }
 
 impl PoolState {
+    /// Whether a run that is under way, or about to begin, could hold up other work.
+    fn needs_watchdog(&self) -> bool {
+        !self.counted.is_empty() || self.called > 0 || !self.ready.is_empty() || self.taken.is_some()
+    }
+
     /// Records whether the run that started at `began` was slow.
     fn end_run(&mut self, began: Instant) {
         self.calm = if began.elapsed() > SLOW_JOB { 0 } else { (self.calm + 1).min(QUICK_STREAK) };
