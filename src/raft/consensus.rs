@@ -125,7 +125,8 @@ impl Commit {
     }
 }
 
-/// Watches this node's role, its term and the membership. Unlike [`RaftState`], these don't change with each entry.
+/// Watches this node's role, its term and the membership. Unlike [`RaftState`], these don't change with each entry. On a
+/// follower, however, openraft also announces a change with each message of the leader.
 pub struct RoleWatcher(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>, Arc<OwnName>);
 
 impl Raft {
@@ -338,6 +339,13 @@ impl Raft {
         Ok(term)
     }
 
+    /// Switches the timer on or off with which a leader sends heartbeats by itself. It is on at the start.
+    pub fn set_heartbeat_timer(&self, is_on: bool) {
+        if is_on != self.core.runtime_config().is_tick_enabled() {
+            self.core.runtime_config().tick(is_on);
+        }
+    }
+
     /// Sends heartbeats to all followers.
     pub async fn send_heartbeats(&self) -> Result<(), Error> {
         Ok(self.core.trigger().heartbeat().await?)
@@ -436,6 +444,15 @@ impl RoleWatcher {
     pub fn led_term(&self) -> Option<u64> {
         let state = self.0.borrow_watched();
         state.state.is_leader().then_some(state.vote.leader_id.term)
+    }
+
+    /// Whether this node leads a cluster that has no other member, with or without a vote.
+    pub fn leads_alone(&self) -> bool {
+        let state = self.0.borrow_watched();
+        let is_alone = |members: &Membership| members.nodes().count() == 1 && self.1.find_in(members).is_some();
+        state.state.is_leader()
+            && is_alone(state.membership_config.membership())
+            && is_alone(state.committed_membership_config.membership())
     }
 
     /// Whether this node is in the last membership of its log, which may not be committed yet.

@@ -8,6 +8,9 @@ use super::Raft;
 use super::types::TypeConfig;
 use rqlite_base::world::runtime::draw_seed;
 
+/// A leader without other members has no election to expect, and looks only once in so many heartbeat timeouts.
+const TIMEOUTS_WHILE_ALONE: u32 = 10;
+
 impl Raft {
     /// Starts a pre-vote whenever one is due, this node may stand, and `may_lead` returns true. Returns when Raft
     /// stops.
@@ -26,7 +29,8 @@ impl Raft {
             }
             // Check again after one heartbeat timeout at the latest. If a leader appears meanwhile, the wait for a
             // follower applies, which can be shorter than the current wait.
-            let again = Instant::now() + self.network.elections.heartbeat_timeout;
+            let timeouts = if changes.leads_alone() { TIMEOUTS_WHILE_ALONE } else { 1 };
+            let again = Instant::now() + timeouts * self.network.elections.heartbeat_timeout;
             if timeout_at(due.map_or(again, |due| due.min(again)), changes.next()).await == Ok(false) {
                 return;
             }

@@ -36,16 +36,21 @@ pub struct Timing {
 
 /// Sends heartbeats to idle followers while this node leads. Returns when Raft stops. A leader tells its followers
 /// about a commit at once, but if that message is lost, they only hear of the commit with the next heartbeat.
+///
+/// A leader without followers runs neither this timer nor Raft's own.
 pub async fn send_heartbeats(store: Store) {
     let Core { options, raft, .. } = &*store.parts.core;
     let mut changes = raft.watch_role();
     loop {
+        let is_alone = changes.leads_alone();
+        raft.set_heartbeat_timer(!is_alone);
         // Use Raft's role instead of `Leadership::is_leader`, because a leader that has lost its quorum needs the
         // heartbeats most.
-        while changes.led_term().is_none() {
+        if is_alone || changes.led_term().is_none() {
             if !changes.next().await {
                 return;
             }
+            continue;
         }
         sleep(options.timing.commit_timeout).await;
         if raft.is_leader() && raft.send_heartbeats().await.is_err() {
