@@ -44,6 +44,8 @@ pub struct Observed {
     pub repairs: u64,
     /// Index of the last entry with which this process has replaced the database by a file; 0 if there was none.
     pub loaded_index: u64,
+    /// Whether a load has begun in the log, and hasn't ended yet.
+    pub has_open_load: bool,
     /// Whether the last VACUUM that this process has seen still has parts to run.
     pub is_vacuum_unfinished: bool,
 }

@@ -33,6 +33,7 @@ impl Machine {
             observed.written = self.written;
             observed.command_bytes = self.command_bytes;
             observed.database = self.condition();
+            observed.has_open_load = self.load.is_some();
             observed.is_vacuum_unfinished = self.is_vacuum_unfinished;
             let over = self.passed_over.as_ref();
             observed.required_fingerprint.clone_from(over.map_or(&self.applied.fingerprint, |over| &over.required));

@@ -16,6 +16,7 @@ use crate::Store;
 use crate::lifecycle::parts::Parts;
 use crate::membership::members::Error;
 use rqlite_base::world::Event;
+use rqlite_raft::consensus::RoleWatcher;
 use rqlite_raft::reports::Trouble;
 use rqlite_raft::types::{LogId, NodeId};
 
@@ -37,19 +38,19 @@ const STALL_REPORTED: u32 = 10 * CHECKS;
 pub async fn watch(store: Store) {
     let parts = &*store.parts;
     let mut changes = parts.core.raft.watch_role();
+    let interval = parts.core.options.timing.heartbeat_timeout / CHECKS;
     let mut watched = None;
     loop {
         match changes.led_term().filter(|term| watched != Some(*term)) {
             Some(term) => {
                 watched = Some(term);
-                watch_term(parts, || changes.led_term() == Some(term)).await;
+                watch_term(parts, &mut changes, term).await;
                 parts.core.raft.network.reports.set_leaders_trouble(None);
                 // A leader that has given up keeps its role until the next election. If a quorum answers it meanwhile,
                 // it counts as the leader again, and later requests must wait for its successor.
                 while changes.led_term() == Some(term) {
                     parts.leadership.note_quorum();
-                    if timeout(parts.core.options.timing.heartbeat_timeout / CHECKS, changes.next()).await == Ok(false)
-                    {
+                    if timeout(interval, changes.next()).await == Ok(false) {
                         return;
                     }
                 }
@@ -60,22 +61,23 @@ pub async fn watch(store: Store) {
     }
 }
 
-/// Checks this node during one term. Returns when it no longer `leads`, or has stepped down because it has no quorum.
-async fn watch_term(parts: &Parts, leads: impl Fn() -> bool) {
-    let Parts { leadership, members, .. } = parts;
+/// Checks this node during `term`. Returns when it no longer leads, or has stepped down because it has no quorum.
+async fn watch_term(parts: &Parts, changes: &mut RoleWatcher, term: u64) {
+    let Parts { core, leadership, members, .. } = parts;
+    let heartbeat_timeout = core.options.timing.heartbeat_timeout;
     let mut progress = Progress::default();
     let mut quorum_wait = BEFORE_QUORUM_MAX;
     // Rises with each check at which a successor looks better, and falls with each other one. Neither one slow fsync of
     // the leader nor one of its successor decides anything.
     let mut evidence = 0_u32;
     let mut pause = 0_u32;
-    while leads() {
+    while changes.led_term() == Some(term) {
         leadership.note_quorum();
         quorum_wait = if leadership.is_within_write_window() { WITHOUT_QUORUM_MAX } else { quorum_wait - 1 };
         if quorum_wait == 0 {
             return give_up(parts).await;
         }
-        let shortfall = progress.check(parts);
+        let shortfall = progress.check(parts, changes);
         let better = shortfall.and_then(|_| successor(&members.candidates(), shortfall).map(|it| it.id.clone()));
         evidence = if better.is_some() { evidence + 1 } else { evidence.saturating_sub(1) };
         pause = pause.saturating_sub(1);
@@ -88,8 +90,17 @@ async fn watch_term(parts: &Parts, leads: impl Fn() -> bool) {
             evidence = 0;
             pause = RETRY_PAUSE;
         }
-        // Requests wait for the successor of a damaged leader, so damage ends this wait.
-        let _ = timeout(parts.core.options.timing.heartbeat_timeout / CHECKS, parts.damage.wait_for_change()).await;
+        let interval = if progress.is_resting {
+            heartbeat_timeout.min(core.until_next_second())
+        } else {
+            heartbeat_timeout / CHECKS
+        };
+        tokio::select! {
+            biased;
+            // Requests wait for the successor of a damaged leader, so damage ends this wait.
+            _ = timeout(interval, parts.damage.wait_for_change()) => {}
+            true = changes.next(), if progress.is_resting => {}
+        }
     }
 }
 
@@ -109,13 +120,16 @@ struct Progress {
     checks: VecDeque<Indexes>,
     /// Number of checks in a row at which writes were refused or waited, and none was completed.
     stalled: u32,
+    /// Whether the leader has no other members, and the last check has found it idle and sound. The next check then comes
+    /// up to a heartbeat timeout later.
+    is_resting: bool,
     /// An empty job on the writer's lane, and for how many checks it has waited.
     empty_job: Option<(oneshot::Receiver<()>, u32)>,
 }
 
 impl Progress {
     /// Returns why the leader doesn't get its work done, and lets the followers know.
-    fn check(&mut self, parts: &Parts) -> Option<Shortfall> {
+    fn check(&mut self, parts: &Parts, role: &RoleWatcher) -> Option<Shortfall> {
         let index = |id: Option<LogId>| id.map_or(0, |id| id.index);
         let last = index(parts.core.raft.log.last());
         let now = {
@@ -133,7 +147,13 @@ impl Progress {
         let waits = now.applied < now.last
             || shortfall == Some(Shortfall::Unreachable)
             || parts.proposer.write_lock.is_awaited(parts.core.options.timing.heartbeat_timeout);
-        self.stalled = if refuses || waits && !has_applied { self.stalled + 1 } else { 0 };
+        self.stalled = match () {
+            // The stall may have begun right after the previous check.
+            () if self.is_resting && (refuses || waits) => CHECKS,
+            () if refuses || waits && !has_applied => self.stalled + 1,
+            () => 0,
+        };
+        self.is_resting = role.leads_alone() && shortfall.is_none() && !waits;
         // Slow links delay writes but don't stop them, so they explain no stall.
         let obstacle = shortfall.filter(|it| !matches!(it, Shortfall::SlowLinks(_)));
         let stall = (self.stalled >= STALL_REPORTED).then(|| {

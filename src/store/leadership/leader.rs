@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::lifecycle::parts::Parts;
 use crate::{Error, Store, draw_id};
@@ -16,7 +16,7 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// How often a leader checks for an abandoned load.
+/// How often a leader checks whether an open load is abandoned, and whether changes still have to be recorded.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Prepares this node to lead in each term in which it is elected, and aborts abandoned loads while it leads. Returns
@@ -75,7 +75,11 @@ async fn lead(parts: &Parts) {
             if let Err(error) = stop_capturing(parts).await {
                 tracing::debug!(%error, "could not stop the recording of changes");
             }
-            timeout(CHECK_INTERVAL, changes.next()).await.unwrap_or(true)
+            tokio::select! {
+                biased;
+                is_running = changes.next() => is_running,
+                () = wait_for_next_check(parts) => true,
+            }
         } else {
             changes.next().await
         };
@@ -83,6 +87,12 @@ async fn lead(parts: &Parts) {
             return;
         }
     }
+}
+
+/// Waits until there is something to check, and then for one interval.
+async fn wait_for_next_check(parts: &Parts) {
+    parts.core.observed.wait_until(|observed| observed.has_open_load || observed.applied.captures).await;
+    sleep(CHECK_INTERVAL).await;
 }
 
 async fn prepare_to_lead(parts: &Parts, term: u64) -> Result<(), Error> {

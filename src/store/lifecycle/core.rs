@@ -1,6 +1,9 @@
 //! What all parts of the store share.
 
 use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
 
 use super::fatal::Fatal;
 use crate::Options;
@@ -27,4 +30,13 @@ pub(crate) struct Core {
     pub fatal: Fatal,
     pub free_space: Arc<FreeSpace>,
     pub temporaries: Arc<Temporaries>,
+    pub opened_at: Instant,
+}
+
+impl Core {
+    /// Returns the time until the store's age is next a whole number of seconds. The tasks that check something every
+    /// second wait for that, so that together they wake an idle node only once.
+    pub(crate) fn until_next_second(&self) -> Duration {
+        Duration::from_secs(1) - Duration::from_nanos(self.opened_at.elapsed().subsec_nanos().into())
+    }
 }

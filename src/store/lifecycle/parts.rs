@@ -106,6 +106,7 @@ impl Parts {
             metrics: options.metrics.clone(),
             free_space: Arc::new(FreeSpace::new(world, &paths, observed.clone(), past.clone())),
             temporaries: part!(Temporaries { world, paths }),
+            opened_at: Instant::now(),
             paths,
             options,
             raft,

@@ -26,9 +26,6 @@ use rqlite_base::{format_version, go};
 use rqlite_db::command::{Kind, Settings};
 use rqlite_db::current::SchemaChanges;
 
-/// How often a node compares itself with the others.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
 /// Returns the value of `-fk` that the majority of voters has. If no value has a majority, the cluster keeps the value
 /// that it has `agreed` on, and a new cluster takes `ours`. A `None` in `others` is a voter that hasn't announced its
 /// value.
@@ -51,13 +48,13 @@ fn decide_for_streams(agreed: Option<bool>, ours: Option<bool>, given: &[Option<
     [true, false].into_iter().find(has_most).or(agreed).or(ours).unwrap_or(true)
 }
 
-/// Logs how this node's flags differ from those of the cluster. On the leader, also changes what the cluster has agreed
-/// on. Never returns.
+/// Looks every second how this node's flags differ from those of the cluster, and logs that. On the leader, also changes
+/// what the cluster has agreed on. Never returns.
 pub async fn watch(store: Store) {
     let settings = &store.parts.settings;
     let mut logged = Vec::new();
     loop {
-        sleep(CHECK_INTERVAL).await;
+        sleep(settings.core.until_next_second()).await;
         if let Err(error) = settings.agree().await {
             tracing::debug!(%error, "the cluster's settings can't be changed yet");
         }

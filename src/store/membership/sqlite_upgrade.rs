@@ -32,6 +32,7 @@ use crate::{Error, Store};
 use rqlite_base::format_version::OLDEST;
 use rqlite_base::world::Event;
 use rqlite_db::command::{Kind, Recompute, Settings};
+use rqlite_raft::observed::Observed;
 
 /// How often a leader checks the versions of the others.
 const LEADER_INTERVAL: Duration = Duration::from_millis(250);
@@ -213,6 +214,7 @@ impl SqliteUpgrade {
     }
 
     async fn watch(&self) {
+        let mut changes = self.core.raft.watch_role();
         let mut stuck_since = None;
         let mut reported = None;
         loop {
@@ -233,6 +235,16 @@ impl SqliteUpgrade {
             let checked = if is_leader { self.lead(stuck, &mut reported).await } else { self.follow().await };
             if let Err(error) = checked {
                 tracing::debug!(%error, "the cluster's SQLite can't be changed yet");
+            }
+            if changes.leads_alone() {
+                // Until another node joins, there is something to do only if this one can't apply the log.
+                let ours = self.members.identity().fingerprint();
+                let is_unfit = |it: &Observed| !it.database.is_current() || it.applied.fingerprint != ours;
+                tokio::select! {
+                    biased;
+                    _ = changes.next() => {}
+                    () = self.core.observed.wait_until(is_unfit) => {}
+                }
             }
         }
     }

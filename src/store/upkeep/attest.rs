@@ -34,7 +34,7 @@ use rqlite_raft::machine::Response;
 use rqlite_raft::observed::DatabaseCondition;
 use rqlite_raft::reports::Report;
 
-/// How often the leader compares the nodes.
+/// How often an inspection looks for the outcome of the comparison, which the leader makes every second.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often an on-demand comparison checks for corrupt nodes. It must check often, because a small database is
@@ -287,7 +287,7 @@ impl Attester {
     async fn compare_always(&self) {
         let mut asked_at = Instant::now();
         loop {
-            sleep(COMPARE_INTERVAL).await;
+            sleep(self.core.until_next_second()).await;
             if !self.leadership.is_leader() {
                 self.leadership.wait_for_leadership().await;
                 continue;

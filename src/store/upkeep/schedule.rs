@@ -28,8 +28,8 @@ use rule::Facts;
 
 pub use rule::{Duty, FINDINGS_MAX, Outcome, Progress};
 
-/// How often the leader looks for duties whose interval has changed, and retries what had to be postponed.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Pause before the leader retries what had to be postponed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A duty that is late, for example after a shutdown, gets this long to succeed before it counts as overdue.
 const CATCH_UP_TIME: Duration = Duration::from_secs(600);
@@ -167,7 +167,8 @@ impl Schedule {
         let mut running = FuturesUnordered::new();
         loop {
             let is_leader = self.leadership.is_leader();
-            let mut pause = POLL_INTERVAL;
+            // The interval of a duty may change without a call of `wake`.
+            let mut pause = self.core.until_next_second();
             for duty in self.offered(|offered| offered.running.is_none()) {
                 let due_in = if is_leader { self.due_in(duty) } else { None };
                 if let Some(offered) = self.offers.lock().get_mut(&duty) {
@@ -195,7 +196,7 @@ impl Schedule {
         let (run, handle) = abortable(async move {
             let began = Instant::now();
             match run.await {
-                Outcome::Postponed => sleep(POLL_INTERVAL).await,
+                Outcome::Postponed => sleep(RETRY_INTERVAL).await,
                 outcome => self.record(duty, outcome, self.core.world.clock.now(), began.elapsed()),
             }
             if let Some(offered) = self.offers.lock().get_mut(&duty) {
@@ -218,7 +219,7 @@ impl Schedule {
                     .then_some(Saved { index: record.position, time_ms: record.succeeded_ms });
                 let settings = Settings { duty: Some(record.clone()), saved, ..Settings::default() };
                 if self.leadership.is_leader() && self.proposer.propose(Kind::Settings(settings)).await.is_err() {
-                    sleep(POLL_INTERVAL).await;
+                    sleep(RETRY_INTERVAL).await;
                 } else {
                     self.pending.lock().retain(|_, newest| *newest != record);
                 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::change::{Change, is_other, promoted, update};
 use super::{Error, Member, Members, POLL_INTERVAL};
@@ -19,6 +19,9 @@ const LAG_MAX: u64 = 64;
 /// new address.
 const UPDATE_AFTER: Duration = Duration::from_secs(2);
 
+/// While nothing is to be changed, the leader looks for new addresses of other members after this pause.
+const IDLE_PAUSE: Duration = Duration::from_millis(200);
+
 /// Timeout of each change that [`promote`] makes: a promotion to voter, a new address, or a step that ends a recovery.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -28,12 +31,19 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 pub fn promote(store: Store) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let members = store.members();
+        let mut changes = members.core.raft.watch_role();
         let mut outdated: Option<((NodeId, Node), Instant)> = None;
         loop {
             sleep(POLL_INTERVAL).await;
             if !store.is_leader() {
                 outdated = None;
                 store.wait_for_leadership().await;
+                continue;
+            }
+            if members.need_no_change() {
+                outdated = None;
+                let pause = if changes.leads_alone() { Duration::MAX } else { IDLE_PAUSE };
+                let _ = timeout(pause, changes.next()).await;
                 continue;
             }
             if let Some(Err(error)) = members.settle().await {
@@ -69,6 +79,12 @@ pub fn promote(store: Store) -> BoxFuture<'static, ()> {
 }
 
 impl Members {
+    /// Whether there is no recovery to end, no member that waits for its vote, and no outdated record.
+    fn need_no_change(&self) -> bool {
+        let awaits_vote = |member: &Member| member.node.wants_vote && !member.is_voter;
+        !self.is_recovering() && !self.list().iter().any(awaits_vote) && self.next_outdated().is_none()
+    }
+
     /// Ends a recovery if this node leads one. In a recovery, members without a vote also take part in the first
     /// election, because they may have the most complete log. If such a member was elected, it hands over leadership.
     async fn settle(self: &Arc<Self>) -> Option<Result<(), Error>> {
