@@ -125,8 +125,8 @@ impl Commit {
     }
 }
 
-/// Watches this node's role, its term and the membership. Unlike [`RaftState`], these don't change with each entry. On a
-/// follower, however, openraft also announces a change with each message of the leader.
+/// Watches this node's role, its term and the membership. Unlike [`RaftState`], these don't change with each entry. On
+/// a follower, however, openraft also announces a change with each message of the leader.
 pub struct RoleWatcher(WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>, Arc<OwnName>);
 
 impl Raft {

@@ -1,7 +1,8 @@
 //! The state that the machine publishes after each batch of entries. It can be read while the writer's lane is busy.
 //!
-//! A task can wait for a change. The statements of clients don't wake it, except for the first that changes the database,
-//! so a waiting task costs a write nothing. Don't wait for what such statements change, such as `last_change`.
+//! A task can wait for a change. The statements of clients don't wake it, except for the first that changes the
+//! database, so a waiting task costs a write nothing. Don't wait for what such statements change, such as
+//! `last_change`.
 
 use std::time::Duration;
 

@@ -11,8 +11,8 @@ impl Machine {
         &self.observed
     }
 
-    /// Updates what [`Machine::observed`] shows, and wakes the tasks that wait for a change. `command` is the last entry
-    /// that held a command, and the time when it was proposed.
+    /// Updates what [`Machine::observed`] shows, and wakes the tasks that wait for a change. `command` is the last
+    /// entry that held a command, and the time when it was proposed.
     pub(super) fn observe(&mut self, command: Option<(LogId, UnixTime)>) {
         self.observe_quietly(command);
         self.observed.wake();

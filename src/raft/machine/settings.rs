@@ -1,4 +1,5 @@
-//! Puts the settings in the replicated state into effect: in the writer's connection, for readers, and in the handshake.
+//! Puts the settings in the replicated state into effect: in the writer's connection, for readers, and in the
+//! handshake.
 
 use super::Machine;
 use rqlite_db::database::Fault;

@@ -120,8 +120,8 @@ struct Progress {
     checks: VecDeque<Indexes>,
     /// Number of checks in a row at which writes were refused or waited, and none was completed.
     stalled: u32,
-    /// Whether the leader has no other members, and the last check has found it idle and sound. The next check then comes
-    /// up to a heartbeat timeout later.
+    /// Whether the leader has no other members, and the last check has found it idle and sound. The next check then
+    /// comes up to a heartbeat timeout later.
     is_resting: bool,
     /// An empty job on the writer's lane, and for how many checks it has waited.
     empty_job: Option<(oneshot::Receiver<()>, u32)>,

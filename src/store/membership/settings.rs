@@ -48,8 +48,8 @@ fn decide_for_streams(agreed: Option<bool>, ours: Option<bool>, given: &[Option<
     [true, false].into_iter().find(has_most).or(agreed).or(ours).unwrap_or(true)
 }
 
-/// Looks every second how this node's flags differ from those of the cluster, and logs that. On the leader, also changes
-/// what the cluster has agreed on. Never returns.
+/// Looks every second how this node's flags differ from those of the cluster, and logs that. On the leader, also
+/// changes what the cluster has agreed on. Never returns.
 pub async fn watch(store: Store) {
     let settings = &store.parts.settings;
     let mut logged = Vec::new();
