@@ -25,6 +25,7 @@ use rqlite_base::secret::Secret;
 use rqlite_base::world::World;
 use rqlite_objects::encrypted::Keys;
 use rqlite_objects::{Location, azure, folder, gcs, s3, with_scheme};
+use rqlite_store::ids::ClusterId;
 
 /// Default of `timeout`: a restore that makes no progress for this long has failed.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -139,7 +140,7 @@ impl Backup {
             continue_on_failure: false,
             if_exists: false,
             latest: false,
-            cluster: String::new(),
+            cluster: ClusterId::default(),
             copy: false,
             at: Target::Latest,
             timestamp: self.timestamp,
@@ -171,7 +172,7 @@ pub struct Restore {
     /// Whether to restore the newest of the objects with a time in their names. Not in rqlite.
     pub latest: bool,
     /// Id of the cluster whose backups to restore, if the object store has several. Not in rqlite.
-    pub cluster: String,
+    pub cluster: ClusterId,
     /// Whether the object store is a copy that may lack the newest objects. Not in rqlite.
     pub copy: bool,
     /// Which state to restore. Not in rqlite.
@@ -364,7 +365,7 @@ fn parse_restore(text: &str) -> Result<Restore, Cause> {
         continue_on_failure: file.continue_on_failure,
         if_exists: file.if_exists,
         latest: file.latest,
-        cluster: file.cluster,
+        cluster: file.cluster.into(),
         copy: file.copy,
         at,
         timestamp: file.timestamp,

@@ -21,6 +21,7 @@ use crate::archive::timelines::{self, Timeline};
 use crate::archive::view;
 use crate::lineage::record;
 use rqlite_objects::{Bucket, Labels};
+use rqlite_store::ids::ClusterId;
 pub(crate) use standing::Standing;
 
 /// See the module documentation.
@@ -32,13 +33,23 @@ pub(crate) struct Manifest {
     #[serde(rename = "lines")]
     pub timelines: Vec<TimelineRecord>,
     /// The newest full backup of each cluster, by the cluster's id.
-    pub backups: BTreeMap<String, BackupRecord>,
+    #[serde(deserialize_with = "unchecked_keys")]
+    pub backups: BTreeMap<ClusterId, BackupRecord>,
+}
+
+/// Leaves the check of the ids to `is_sound`, like that of the manifest's other ids.
+fn unchecked_keys<'de, D: serde::Deserializer<'de>>(
+    deserializer: D,
+) -> Result<BTreeMap<ClusterId, BackupRecord>, D::Error> {
+    let backups = BTreeMap::<String, BackupRecord>::deserialize(deserializer)?;
+    Ok(backups.into_iter().map(|(cluster, backup)| (ClusterId::from(cluster), backup)).collect())
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct TimelineRecord {
-    pub cluster: String,
+    #[serde(deserialize_with = "rqlite_store::ids::unchecked")]
+    pub cluster: ClusterId,
     /// Empty if the cluster makes only full backups.
     pub timeline: String,
     pub standing: Standing,
@@ -150,16 +161,16 @@ impl Manifest {
     }
 
     /// Returns the position of the timeline that `cluster` has written last.
-    pub(crate) fn last_of(&self, cluster: &str) -> Option<usize> {
-        let own = self.timelines.iter().enumerate().filter(|(_, recorded)| recorded.cluster == cluster);
+    pub(crate) fn last_of(&self, cluster: &ClusterId) -> Option<usize> {
+        let own = self.timelines.iter().enumerate().filter(|(_, recorded)| recorded.cluster == *cluster);
         own.max_by_key(|(at, recorded)| {
             (recorded.standing == Standing::Current, recorded.standing == Standing::Claiming, *at)
         })
         .map(|(at, _)| at)
     }
 
-    pub(crate) fn position(&self, cluster: &str, timeline: &str) -> Option<usize> {
-        self.timelines.iter().position(|recorded| recorded.cluster == cluster && recorded.timeline == timeline)
+    pub(crate) fn position(&self, cluster: &ClusterId, timeline: &str) -> Option<usize> {
+        self.timelines.iter().position(|recorded| recorded.cluster == *cluster && recorded.timeline == timeline)
     }
 
     /// Returns the timeline with the objects of a source of the record.
@@ -172,7 +183,7 @@ impl Manifest {
 
     /// Records the newest full backup of `cluster`. If it has replaced the backup of another cluster, that backup was
     /// first copied to `NAME.CLUSTER`, so the other cluster's record is updated too.
-    pub(crate) fn record_backup(&mut self, cluster: &str, record: &BackupRecord) {
+    pub(crate) fn record_backup(&mut self, cluster: &ClusterId, record: &BackupRecord) {
         let number = |record: &BackupRecord| identity::number(&record.labels);
         if self.backups.get(cluster).is_some_and(|old| old.name == record.name && number(old) > number(record)) {
             return;
@@ -181,7 +192,7 @@ impl Manifest {
             other.name = format!("{}.{id}", other.name);
             other.is_copy = true;
         }
-        self.backups.insert(cluster.into(), record.clone());
+        self.backups.insert(cluster.clone(), record.clone());
     }
 }
 
@@ -189,7 +200,7 @@ impl TimelineRecord {
     /// Returns a timeline that knows nothing about the objects of a source of the record.
     pub(crate) fn of(source: &record::Source) -> Self {
         let timeline = source.timeline().map(ToString::to_string).unwrap_or_default();
-        Self { cluster: source.cluster.to_string(), timeline, ..Self::default() }
+        Self { cluster: source.cluster.clone(), timeline, ..Self::default() }
     }
 
     /// Returns the timeline's directory in the `archive`.

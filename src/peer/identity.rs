@@ -15,6 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::Error;
+use super::ids::ClusterId;
 use super::proto::Hello;
 use rqlite_base::format_version::{self, LATEST, OLDEST};
 
@@ -26,7 +27,7 @@ pub struct Cluster(Mutex<ClusterInfo>);
 /// What two nodes must agree on before they talk to each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterInfo {
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     pub incarnation: String,
     /// The log entries that an operator has chosen to skip (`-skip-entry`).
     pub skipped: Vec<u64>,
@@ -86,7 +87,7 @@ impl Identity {
         let cluster_level = level.max(OLDEST);
         let cluster_release = format_version::release(cluster_level).into();
         Hello {
-            cluster_id,
+            cluster_id: cluster_id.into(),
             incarnation,
             skipped,
             cluster_level,

@@ -18,6 +18,7 @@ pub mod client;
 pub mod connection;
 pub mod greeting;
 pub mod identity;
+pub mod ids;
 pub mod server;
 pub mod weight;
 

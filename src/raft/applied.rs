@@ -14,6 +14,7 @@ use super::undos::Undos;
 use rqlite_base::format_version;
 use rqlite_db::command::{DutyRecord, Saved};
 use rqlite_peer::identity::ClusterInfo;
+use rqlite_peer::ids::ClusterId;
 
 /// The replicated state outside the database, as of `last_applied`.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -36,7 +37,7 @@ pub struct Applied {
     /// Index of the entry that switched the cluster to another SQLite. The log archive's timeline ends at that entry.
     /// If there were several switches since the last archived entry, this is the index of the first.
     pub fingerprint_since: u64,
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     /// Name of the cluster's current incarnation. Each boot and each recovery begins a new incarnation.
     pub incarnation: String,
     /// The last entry that changed the database.
@@ -216,7 +217,7 @@ impl From<&Applied> for proto::Applied {
             next_auto_vacuum: applied.next_auto_vacuum,
             fingerprint: applied.fingerprint.clone(),
             engine_since: applied.fingerprint_since,
-            cluster_id: applied.cluster_id.clone(),
+            cluster_id: applied.cluster_id.to_string(),
             incarnation: applied.incarnation.clone(),
             last_change: applied.last_change.as_ref().map(Into::into),
             void: applied.discarded_by_boot.as_ref().map(Into::into),
@@ -264,7 +265,7 @@ impl TryFrom<proto::Applied> for Applied {
             next_auto_vacuum: message.next_auto_vacuum,
             fingerprint: message.fingerprint,
             fingerprint_since: message.engine_since,
-            cluster_id: message.cluster_id,
+            cluster_id: message.cluster_id.into(),
             incarnation: message.incarnation,
             last_change: message.last_change.as_ref().map(Into::into),
             discarded_by_boot: message.void.as_ref().map(Into::into),

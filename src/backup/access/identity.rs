@@ -41,7 +41,7 @@ pub(crate) fn labels(
     let EntryId { term, index } = state.changed;
     let labels = [
         (location.index_label(), index.to_string()),
-        (CLUSTER, state.cluster_id.clone()),
+        (CLUSTER, state.cluster_id.to_string()),
         (INCARNATION, state.incarnation.clone()),
         (CHANGED, format!("{term}-{index}")),
         (SHA256, digest.sha256.clone()),
@@ -80,7 +80,7 @@ pub(crate) fn state(labels: &Labels) -> Option<DatabaseState> {
     // The id may become a part of an object's name, so it must not contain a slash.
     let cluster_id = labels.get(CLUSTER).filter(|id| id.bytes().all(|byte| byte.is_ascii_alphanumeric()))?;
     Some(DatabaseState {
-        cluster_id: cluster_id.clone(),
+        cluster_id: cluster_id.as_str().into(),
         incarnation: labels.get(INCARNATION).cloned().unwrap_or_default(),
         changed: EntryId { term: term.parse().ok()?, index: index.parse().ok()? },
     })

@@ -21,6 +21,7 @@ use crate::access::unpack::Error;
 use rqlite_base::point_name;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{self as objects, Bucket, Condition, Http, Labels, Location, put};
+use rqlite_store::ids::ClusterId;
 
 const SUFFIX: &str = ".point";
 
@@ -34,7 +35,8 @@ const READS_MAX: usize = 16;
 pub struct NamedPoint {
     #[serde(skip)]
     pub name: String,
-    pub(crate) cluster: String,
+    #[serde(deserialize_with = "rqlite_store::ids::unchecked")]
+    pub(crate) cluster: ClusterId,
     pub timeline: String,
     /// The last log entry in the base backup.
     pub index: u64,

@@ -18,6 +18,7 @@ use rqlite_base::world::UnixTime;
 use rqlite_objects::encrypted::{NO_KEY, is_encrypted};
 use rqlite_objects::{self as objects, Bucket, Content, ListedObject, Listing, Location};
 use rqlite_store::archive::{Archived, BaseBackup, Decoder, IndexedDigest};
+use rqlite_store::ids::ClusterId;
 use rqlite_store::points::{DatedEntry, EntryId};
 use rqlite_store::writes::{Outcome, READ_BYTES_MAX};
 
@@ -99,7 +100,7 @@ pub(crate) fn root_of(name: &str) -> String {
 }
 
 /// Returns the directory of a timeline.
-pub(crate) fn directory(location: &Location, cluster: &str, timeline: &str) -> String {
+pub(crate) fn directory(location: &Location, cluster: &ClusterId, timeline: &str) -> String {
     format!("{}{cluster}/{timeline}/", root(location))
 }
 
@@ -235,8 +236,8 @@ impl Timeline {
     }
 
     /// Returns the id of the cluster that has written it.
-    pub(crate) fn cluster(&self) -> &str {
-        split_directory(&self.directory).1.split('/').next().unwrap_or_default()
+    pub(crate) fn cluster(&self) -> ClusterId {
+        split_directory(&self.directory).1.split('/').next().unwrap_or_default().into()
     }
 
     /// Returns all its roots: in `base/`, `kept/` and `retired/`.

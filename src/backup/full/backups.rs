@@ -40,6 +40,7 @@ use rqlite_base::world::{UnixTime, World};
 use rqlite_db::temporary::TemporaryFile;
 use rqlite_objects::bandwidth::Bandwidth;
 use rqlite_objects::{Bucket, Error, Http, has_time, remove_unless_locked, split};
+use rqlite_store::ids::ClusterId;
 use rqlite_store::schedule::{Duty, Outcome, Progress};
 use rqlite_store::{self as store, Store};
 
@@ -464,7 +465,8 @@ impl AutoBackups {
         let former = timelines.filter(|recorded| {
             recorded.standing == Standing::Former && recorded.is_managed && recorded.cluster != state.cluster_id
         });
-        let mut clusters: Vec<&str> = former.map(|recorded| &*recorded.cluster).chain([&*state.cluster_id]).collect();
+        let mut clusters: Vec<&ClusterId> =
+            former.map(|recorded| &recorded.cluster).chain([&state.cluster_id]).collect();
         clusters.dedup();
         let expired = memory.catalogue.expired(&clusters, self.job.settings.keep);
         let newest = source.backups.first().map(|stamp| full_backup::stamped(&prefix, stamp));

@@ -15,6 +15,7 @@ use crate::recovery::restore_error::RestoreError;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{Bucket, Error, Labels, TIME_DIGITS, has_time, split};
 use rqlite_store::backup::DatabaseState;
+use rqlite_store::ids::ClusterId;
 use rqlite_store::points::EntryId;
 
 const TIME_FORMAT: &str = "%Y%m%d%H%M%S";
@@ -47,7 +48,7 @@ struct Entry {
 
 impl Entry {
     /// Returns the cluster and its incarnation, which together identify a Raft log.
-    fn log(&self) -> (&str, &str) {
+    fn log(&self) -> (&ClusterId, &str) {
         (&self.state.cluster_id, &self.state.incarnation)
     }
 
@@ -108,7 +109,7 @@ impl Catalogue {
 
     pub(crate) fn add(&mut self, name: String, labels: &Labels) {
         let unknown = || DatabaseState {
-            cluster_id: String::new(),
+            cluster_id: ClusterId::default(),
             incarnation: String::new(),
             changed: EntryId { term: 0, index: 0 },
         };
@@ -122,25 +123,25 @@ impl Catalogue {
     /// the newest. Older releases write no numbers; their logs are ordered by the name of their last backup. Within a
     /// log, backups are ordered by their last entry, and only then by number, because an account that may not list
     /// objects chooses its number without knowing the others.
-    fn in_order(&self, cluster: Option<&str>) -> Vec<(&str, &Entry)> {
+    fn in_order(&self, cluster: Option<&ClusterId>) -> Vec<(&str, &Entry)> {
         let with_numbers = self.0.values().filter(|entry| entry.number > 0);
-        let with_numbers: BTreeSet<&str> = with_numbers.map(|entry| entry.state.cluster_id.as_str()).collect();
+        let with_numbers: BTreeSet<&ClusterId> = with_numbers.map(|entry| &entry.state.cluster_id).collect();
         let mut logs = BTreeMap::new();
         for (name, entry) in &self.0 {
-            let number = if with_numbers.contains(entry.state.cluster_id.as_str()) { entry.rank() } else { 0 };
+            let number = if with_numbers.contains(&entry.state.cluster_id) { entry.rank() } else { 0 };
             let (highest, last) = logs.entry(entry.log()).or_insert((0, ""));
             *highest = number.max(*highest);
             *last = name.as_str();
         }
         let all = self.0.iter().map(|(name, entry)| (name.as_str(), entry));
-        let is_wanted = |entry: &Entry| cluster.is_none_or(|cluster| entry.state.cluster_id == cluster);
+        let is_wanted = |entry: &Entry| cluster.is_none_or(|cluster| entry.state.cluster_id == *cluster);
         let mut found: Vec<_> = all.filter(|(_, entry)| is_wanted(entry)).collect();
         found.sort_by_key(|(name, entry)| (logs[&entry.log()], entry.state.changed, entry.number, *name));
         found
     }
 
     /// Returns the name of the newest backup of `cluster`.
-    pub(crate) fn newest_of(&self, cluster: &str) -> Option<&str> {
+    pub(crate) fn newest_of(&self, cluster: &ClusterId) -> Option<&str> {
         self.in_order(Some(cluster)).pop().map(|(name, _)| name)
     }
 
@@ -167,12 +168,12 @@ impl Catalogue {
     }
 
     /// Returns the clusters that have made backups.
-    pub(crate) fn clusters(&self) -> BTreeSet<&str> {
-        self.0.values().map(|entry| entry.state.cluster_id.as_str()).filter(|id| !id.is_empty()).collect()
+    pub(crate) fn clusters(&self) -> BTreeSet<&ClusterId> {
+        self.0.values().map(|entry| &entry.state.cluster_id).filter(|id| !id.is_empty()).collect()
     }
 
     /// Returns the backups that aren't kept, of `clusters` that have followed each other in this order.
-    pub(crate) fn expired(&self, clusters: &[&str], keep: Keep) -> Vec<String> {
+    pub(crate) fn expired(&self, clusters: &[&ClusterId], keep: Keep) -> Vec<String> {
         let made: Vec<_> = clusters.iter().flat_map(|cluster| self.in_order(Some(cluster))).collect();
         let times: Vec<UnixTime> = made.iter().map(|(name, _)| time_of(name)).collect();
         let expired = made.iter().zip(expired(&times, keep)).filter(|(_, is_old)| *is_old);
@@ -217,21 +218,21 @@ mod tests {
         // A new cluster continues with the backups of a lost one, and its log is shorter.
         let followed = [("2027_a", "c", 50, 50), ("2028_a", "d", 51, 6)];
         assert_eq!(catalogue(&followed).newest().unwrap(), Some("2028_a"));
-        assert_eq!(catalogue(&followed).newest_of("c"), Some("2027_a"));
+        assert_eq!(catalogue(&followed).newest_of(&"c".into()), Some("2027_a"));
         assert_eq!(catalogue(&[]).newest().unwrap(), None);
         // Some nodes of the cluster still run an older version, and lead now and then.
         let mixed =
             [("2026", "c", 0, 3), ("2027", "c", 1, 5), ("2028", "c", 0, 7), ("2029", "c", 2, 8), ("2030", "c", 0, 9)];
         assert_eq!(catalogue(&mixed).newest().unwrap(), Some("2030"));
-        assert_eq!(catalogue(&mixed[..4]).newest_of("c"), Some("2029"));
-        assert_eq!(catalogue(&mixed).expired(&["c"], Keep::Newest(2)), ["2026", "2027", "2028"]);
+        assert_eq!(catalogue(&mixed[..4]).newest_of(&"c".into()), Some("2029"));
+        assert_eq!(catalogue(&mixed).expired(&[&ClusterId::from("c")], Keep::Newest(2)), ["2026", "2027", "2028"]);
         // The next leader could not list the other backups, so it has chosen a low number.
         assert_eq!(catalogue(&[("2027", "c", 9, 5), ("2028", "c", 1, 7)]).newest().unwrap(), Some("2028"));
         // An older release has made the backup after a boot. Or the account may not list objects, and the number is the
         // index.
         for number in [0, 9] {
             let booted = catalogue(&[("2027", "c", 8, 8), ("2028", "c booted", number, 9), ("2029", "b", 3, 3)]);
-            assert_eq!((booted.newest().unwrap(), booted.newest_of("b")), (Some("2028"), Some("2029")));
+            assert_eq!((booted.newest().unwrap(), booted.newest_of(&"b".into())), (Some("2028"), Some("2029")));
         }
         // After a recovery without its last entries, a cluster continues with lower indexes.
         assert_eq!(catalogue(&[("2027", "c", 8, 8), ("2026", "c recovered", 9, 6)]).newest().unwrap(), Some("2026"));
@@ -245,6 +246,6 @@ mod tests {
         assert_eq!(old(&[("2027", "", 0), ("2028", "", 0)]).newest().unwrap(), Some("2028"));
         let shared = old(&[("2027", "c", 50), ("2028", "d", 6), ("2029", "c", 51)]);
         assert!(matches!(shared.newest(), Err(RestoreError::Ambiguous(why)) if why.ends_with("\"cluster\": c, d")));
-        assert_eq!(shared.newest_of("d"), Some("2028"));
+        assert_eq!(shared.newest_of(&"d".into()), Some("2028"));
     }
 }

@@ -225,7 +225,7 @@ impl<'a> Upload<'a> {
     async fn save(&mut self, old: &FullBackup, found: &ObjectInfo, state: &DatabaseState) -> Result<(), RoundError> {
         let owner = match old.state() {
             Some(old) if old.cluster_id == state.cluster_id => format!("{}.{}", old.cluster_id, old.changed.index),
-            Some(old) => old.cluster_id,
+            Some(old) => old.cluster_id.to_string(),
             None if found.labels.contains_key(self.backups.location.index_label()) => "rqlite".into(),
             None => "before".into(),
         };

@@ -22,6 +22,7 @@ use rqlite_base::world::{UnixTime, World};
 use rqlite_objects::{Bucket, Condition, Error, Labels, ObjectInfo, put_versioned};
 use rqlite_store::Store;
 use rqlite_store::archive::has_begun;
+use rqlite_store::ids::ClusterId;
 use rqlite_store::points::TimelineEntry;
 
 /// The heartbeat is rewritten as often as backups are made, within these limits.
@@ -180,7 +181,7 @@ impl Prefix {
     }
 
     /// Returns the name of the full backups that `cluster` makes in `place`.
-    pub(crate) fn name(&self, place: &Place, cluster: &str) -> String {
+    pub(crate) fn name(&self, place: &Place, cluster: &ClusterId) -> String {
         let name = self.settings.location.name();
         if *place == Place::SideBackups { format!("{name}.{cluster}") } else { name.into() }
     }
@@ -250,8 +251,8 @@ impl Prefix {
             return Ok((if is_own { Holder::This } else { Holder::Nobody }, if_missing));
         };
         let holder = match labels.get(CLUSTER) {
-            Some(holder) if *holder == *view.leader.cluster => return Ok((Holder::This, Condition::None)),
-            Some(holder) if view.record.is_set_aside(holder) => Holder::Nobody,
+            Some(holder) if *holder == view.leader.cluster => return Ok((Holder::This, Condition::None)),
+            Some(holder) if view.record.is_set_aside(&holder.as_str().into()) => Holder::Nobody,
             None => Holder::Nobody,
             Some(_) => {
                 let released = released_after(&labels);
@@ -276,7 +277,7 @@ impl Prefix {
             && let Some(view) = self.recorder.view()
             && self.is_held()
             && let Some(found) = head_if_allowed(bucket, &heartbeat_name(self.settings.location.name())).await?
-            && found.labels.get(CLUSTER).is_some_and(|holder| *holder == *view.leader.cluster)
+            && found.labels.get(CLUSTER).is_some_and(|holder| *holder == view.leader.cluster)
         {
             self.write(bucket, &view.leader.cluster, Condition::Matches(found.version), true).await?;
         }
@@ -287,7 +288,7 @@ impl Prefix {
     async fn write(
         &self,
         bucket: &dyn Bucket,
-        cluster: &str,
+        cluster: &ClusterId,
         condition: Condition,
         releases: bool,
     ) -> Result<Option<String>, Error> {
@@ -299,7 +300,8 @@ impl Prefix {
              over that name while it is running.\n{nonce}\n"
         );
         let time = go::time::rfc3339(Some(self.world.clock.now()));
-        let mut labels = Labels::from([(CLUSTER.into(), cluster.into()), (NONCE.into(), nonce), (TIME.into(), time)]);
+        let mut labels =
+            Labels::from([(CLUSTER.into(), cluster.to_string()), (NONCE.into(), nonce), (TIME.into(), time)]);
         let timeline = self.store.log().applied_end().timeline;
         if has_begun(&timeline) {
             labels.insert(TIMELINE.into(), timeline);

@@ -121,7 +121,7 @@ impl Evidence {
 /// place.
 fn setting_for(source: &Source, name: &str, others: &[Writes]) -> String {
     let cluster = &source.cluster;
-    let shares_id = others.iter().any(|other| other.reach.last().is_some_and(|mark| *mark.run == **cluster));
+    let shares_id = others.iter().any(|other| other.reach.last().is_some_and(|mark| mark.run.stands_for(cluster)));
     if source.place != Place::Backups || source.backups.iter().any(|stamp| !stamp.is_empty()) {
         format!("{name} as the name in \"sub\"")
     } else if shares_id || full_backup::is_foreign(source) {

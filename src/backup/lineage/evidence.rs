@@ -86,7 +86,7 @@ impl Evidence {
     /// Finds the newest objects of the source at `at`, if they matter.
     pub(super) async fn find_end(&mut self, bucket: &dyn Bucket, settings: &Restore, at: usize) -> Result<(), Error> {
         let source = self.record.sources[at].clone();
-        if source.status != Status::Open && *source.cluster != settings.cluster {
+        if source.status != Status::Open && source.cluster != settings.cluster {
             return Ok(());
         }
         let name = settings.location.name();

@@ -110,7 +110,7 @@ impl Source {
     /// Notes that this source isn't from the log of the node that runs now, so that their indexes are never compared. A
     /// recorded source needs no such note, because its runs show that. Returns whether anything has changed.
     pub(crate) fn disown(&mut self) -> bool {
-        let is_due = self.writer.is_empty() && *self.history.log == *self.cluster;
+        let is_due = self.writer.is_empty() && self.history.log.stands_for(&self.cluster);
         if is_due {
             self.history.log = RunId::parse(&format!("{}other", self.cluster)).expect("these are letters and digits");
         }
@@ -143,12 +143,12 @@ impl Record {
         self.sources.iter().filter(|source| source.status == Status::Open)
     }
 
-    pub(crate) fn sources_of(&self, cluster: &str) -> impl DoubleEndedIterator<Item = &Source> + Clone {
-        self.sources.iter().filter(move |source| *source.cluster == *cluster)
+    pub(crate) fn sources_of(&self, cluster: &ClusterId) -> impl DoubleEndedIterator<Item = &Source> + Clone {
+        self.sources.iter().filter(move |source| source.cluster == *cluster)
     }
 
     /// Whether `cluster` has sources, and a person has set all of them aside.
-    pub(crate) fn is_set_aside(&self, cluster: &str) -> bool {
+    pub(crate) fn is_set_aside(&self, cluster: &ClusterId) -> bool {
         let mut sources = self.sources_of(cluster).peekable();
         sources.peek().is_some() && sources.all(|source| source.status == Status::SetAside)
     }

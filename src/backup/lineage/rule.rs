@@ -4,6 +4,7 @@ use serde::Serialize;
 
 use super::history::Writes;
 use super::record::{Record, Source, Status};
+use rqlite_store::ids::ClusterId;
 
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Verdict<'a> {
@@ -70,7 +71,7 @@ impl Record {
     }
 
     /// Returns the role of `cluster`, whose database has these `writes`.
-    pub(crate) fn role(&self, cluster: &str, writes: &Writes) -> Role {
+    pub(crate) fn role(&self, cluster: &ClusterId, writes: &Writes) -> Role {
         // Copies of a disk share the id, so a source is this cluster's own only if the database has its writes.
         if self
             .sources_of(cluster)

@@ -104,7 +104,8 @@ impl Evidence {
     fn in_manifest(&self, name: &str, owner: Option<&String>) -> Vec<Unrecorded> {
         let manifest = &self.manifest;
         // A cluster has got the full backups only by continuing its predecessors, or because a person has set `adopt`.
-        let settled = owner.and_then(|owner| manifest.last_of(owner)).unwrap_or(manifest.timelines.len());
+        let settled =
+            owner.and_then(|owner| manifest.last_of(&owner.as_str().into())).unwrap_or(manifest.timelines.len());
         let mut sources = Vec::new();
         for (at, listed) in manifest.timelines.iter().enumerate() {
             let Some(cluster) = ClusterId::parse(&listed.cluster) else { continue };
@@ -119,7 +120,7 @@ impl Evidence {
                 }
                 sources.push((source, Origin::parse(&listed.origin)));
             }
-            if let Some(recorded) = manifest.backups.get(&*cluster)
+            if let Some(recorded) = manifest.backups.get(&cluster)
                 && is_last
                 && self.record.sources_of(&cluster).all(|source| source.timeline().is_some())
             {
@@ -182,8 +183,7 @@ impl Evidence {
         let mut forks = Vec::new();
         let listed = timelines::list(bucket, &timelines::root_of(name)).await?;
         for timeline in listed.iter().filter(|timeline| !self.has_timeline(&timeline.name)) {
-            let cluster =
-                timelines::split_directory(&timeline.directory).1.split('/').next().and_then(ClusterId::parse);
+            let cluster = ClusterId::parse(&timeline.cluster());
             let Some((cluster, id)) = cluster.zip(TimelineId::parse(&timeline.name)) else { continue };
             let first = match timeline.beginning(bucket).await {
                 Err(error) if error.affects_one_object() => Default::default(),

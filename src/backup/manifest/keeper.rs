@@ -25,6 +25,7 @@ use crate::lineage::rule::Role;
 use rqlite_base::world::World;
 use rqlite_objects::{Bucket, Condition, Error, Http};
 use rqlite_store::Store;
+use rqlite_store::ids::ClusterId;
 use rqlite_store::points::TimelineEntry;
 use rqlite_store::timeline::TimelineState;
 
@@ -408,14 +409,14 @@ impl Keeper {
         facts.timeline.as_ref().filter(|timeline| timeline.name == current || is_beginning(timeline))
     }
 
-    fn own_timeline(&self, manifest: &Manifest, facts: &Facts, cluster: &str) -> Option<usize> {
+    fn own_timeline(&self, manifest: &Manifest, facts: &Facts, cluster: &ClusterId) -> Option<usize> {
         let verified = self.verified(facts).and_then(|timeline| manifest.position(cluster, &timeline.name));
         verified.or_else(|| manifest.last_of(cluster))
     }
 
     /// Writes what this leader knows into the `manifest`.
     fn state_facts(&self, manifest: &mut Manifest, facts: &Facts, View { record, leader, .. }: &View) {
-        let cluster = &*leader.cluster;
+        let cluster = &leader.cluster;
         let timeline = self.verified(facts);
         let last = manifest.last_of(cluster);
         let found = timeline.map_or(last, |timeline| manifest.position(cluster, &timeline.name));
@@ -424,7 +425,7 @@ impl Keeper {
         }
         let without_archive = last.filter(|last| manifest.timelines[*last].timeline.is_empty());
         let own = found.or(without_archive).unwrap_or_else(|| {
-            manifest.timelines.push(TimelineRecord { cluster: cluster.into(), ..TimelineRecord::default() });
+            manifest.timelines.push(TimelineRecord { cluster: cluster.clone(), ..TimelineRecord::default() });
             manifest.timelines.len() - 1
         });
         let recorded = &mut manifest.timelines[own];
@@ -443,7 +444,7 @@ impl Keeper {
         // Of two clusters with the same writes, only one may call itself current, or they would take turns for ever.
         let now_ms = self.world.clock.now().as_millis();
         let has_equal =
-            record.open().any(|source| *source.cluster != *cluster && source.uploaded().contains(&leader.writes));
+            record.open().any(|source| source.cluster != *cluster && source.uploaded().contains(&leader.writes));
         if leader.role == Role::Current && (self.prefix.is_held() || !has_equal) {
             return manifest.settle(own, &leader.writes, record, now_ms);
         }

@@ -51,7 +51,7 @@ impl Manifest {
                 recorded.standing = Standing::Claiming;
                 continue;
             }
-            let is_ancestor = writes.reach.iter().any(|mark| *mark.run == recorded.cluster);
+            let is_ancestor = writes.reach.iter().any(|mark| mark.run.stands_for(&recorded.cluster));
             recorded.standing = if is_ancestor { Standing::Former } else { Standing::Beside };
             recorded.ended_ms = recorded.ended_ms.max(now_ms);
         }

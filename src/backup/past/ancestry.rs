@@ -13,6 +13,7 @@ use crate::manifest;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{Bucket, Http, Location};
 use rqlite_store::Store;
+use rqlite_store::ids::ClusterId;
 use rqlite_store::origin::Origin;
 use rqlite_store::points::{Mark, TimelineEntry};
 use rqlite_store::timeline::TimelineState;
@@ -43,7 +44,7 @@ pub(crate) struct Ancestor {
 
 /// What a timeline says about its predecessor.
 struct Link {
-    cluster: String,
+    cluster: ClusterId,
     previous: TimelineEntry,
     origin: Origin,
     restored_ms: u64,
@@ -117,7 +118,7 @@ impl Link {
             let replaced_at = later.chain(restored).min();
             let Range { timeline, base, .. } = &ancestor.range;
             self = Link {
-                cluster: timeline.cluster().into(),
+                cluster: timeline.cluster(),
                 previous: base.previous.clone(),
                 origin: base.origin(),
                 restored_ms: base.times().restored_ms,
@@ -137,11 +138,12 @@ impl Link {
         let marks = &self.origin.marks;
         let (range, last) = self.origin.end.as_ref().and_then(named).or_else(|| self.by_marks(all, record))?;
         // A full backup may have had later writes than the timeline beside it.
-        let is_within = |mark: &Mark| *mark.run == *range.timeline.cluster() && mark.entry.index <= range.last.index;
+        let is_within =
+            |mark: &Mark| mark.run.stands_for(&range.timeline.cluster()) && mark.entry.index <= range.last.index;
         let has_all =
             marks.iter().any(is_within) || marks.is_empty() && self.origin.end.is_some() && last == range.last.index;
         let is_exact = has_all && last >= range.last.index && self.restored_ms > 0;
-        let is_at_last = |mark: &Mark| *mark.run == *range.timeline.cluster() && mark.entry.index <= last;
+        let is_at_last = |mark: &Mark| mark.run.stands_for(&range.timeline.cluster()) && mark.entry.index <= last;
         let is_taken = self.origin.end.as_ref().and_then(named).is_some() && marks.iter().any(is_at_last);
         Some(Ancestor {
             range: range.clone(),
@@ -158,17 +160,18 @@ impl Link {
         let recorded = record.sources_of(&self.cluster).next_back().map(|source| source.history.inherited.clone());
         let inherited = recorded.unwrap_or_else(|| record.inherited(&self.origin));
         inherited.reach.iter().chain(&self.origin.marks).rev().find_map(|Mark { run, entry }| {
+            let cluster = ClusterId::from(run.as_str());
             // Two copies of one disk write two timelines under the same id.
             let is_shared = |range: &&Range| {
                 let mut sources = record
-                    .sources_of(run)
+                    .sources_of(&cluster)
                     .filter(|source| source.timeline().is_some_and(|id| **id == range.timeline.name));
                 sources.all(|source| {
                     inherited.contains(&source.history.at(source.reached.unwrap_or_default().min(*entry)))
                 })
             };
             let earlier =
-                all.iter().filter(|range| *range.timeline.cluster() == **run && range.base.changed <= entry.index);
+                all.iter().filter(|range| range.timeline.cluster() == cluster && range.base.changed <= entry.index);
             Some((earlier.filter(is_shared).max_by_key(|range| range.first.index)?, entry.index))
         })
     }

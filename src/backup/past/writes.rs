@@ -16,6 +16,7 @@ use rqlite_objects::{Bucket, ListedObject, answered};
 use rqlite_store::archive::Archived;
 
 use super::ancestry::{Ancestor, Ancestry};
+use rqlite_store::ids::ClusterId;
 use rqlite_store::timeline::TimelineState;
 use rqlite_store::writes::Outcome;
 
@@ -45,7 +46,7 @@ impl<'a> ArchiveCursor<'a> {
     /// Opens a cursor just before the entry at `end` of the timeline `name`. It may skip entries from after `until`.
     pub async fn open(
         archiver: &'a Archiver,
-        cluster_id: &str,
+        cluster_id: &ClusterId,
         name: &str,
         end: u64,
         until: Option<UnixTime>,

@@ -151,7 +151,7 @@ impl Newest {
         let (cluster, end) = self.end.as_ref()?;
         let announced = self.record.sources_of(cluster).filter(|source| source.status == Status::Open);
         let announced = announced.map(Source::announced).filter(|writes| !self.writes.contains(writes));
-        let is_own = heartbeat.get(identity::CLUSTER).is_some_and(|holder| *holder == **cluster);
+        let is_own = heartbeat.get(identity::CLUSTER).is_some_and(|holder| *holder == *cluster);
         let beaten = last_change(heartbeat).filter(|_| is_own).map(|(change, _)| change.index);
         let known = announced.filter_map(|writes| Some(writes.last?.entry.index)).chain(beaten).max()?;
         (known > end.index).then(|| {

@@ -8,6 +8,7 @@ use crate::access::identity::{self, CLUSTER};
 use crate::leader::prefix::{FREE_AFTER, HEARTBEAT_INTERVAL_MAX, TIMELINE, last_change, released_after};
 use rqlite_base::world::UnixTime;
 use rqlite_objects::Labels;
+use rqlite_store::ids::ClusterId;
 
 /// A running production rewrites its heartbeat within this time, even across a failover.
 pub(super) const SILENT_AFTER: Duration = HEARTBEAT_INTERVAL_MAX.saturating_add(Duration::from_secs(20));
@@ -41,7 +42,7 @@ impl Heartbeat {
 
     /// Returns how much longer `cluster` has to stay silent to count as gone, and why. Its last archived entry has this
     /// `age`.
-    pub(super) fn silence_needed(&self, cluster: &str, age: Duration) -> (Duration, &'static str) {
+    pub(super) fn silence_needed(&self, cluster: &ClusterId, age: Duration) -> (Duration, &'static str) {
         if self.labels.get(CLUSTER).is_none_or(|holder| holder != cluster) {
             // A cluster that was just recovered waits before it takes the heartbeat over.
             return (

@@ -20,6 +20,7 @@ use crate::recovery::newest::Newest;
 use crate::recovery::restore_error::RestoreError;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{Event, spawn};
+use rqlite_store::ids::ClusterId;
 use rqlite_store::origin::Origin;
 use rqlite_store::points::TimelineEntry;
 
@@ -78,7 +79,7 @@ impl Standby {
     }
 
     /// Returns the settings with which the rest of the archive is read, if the object store answers.
-    async fn check_production(&self, cluster: &str, doubts: &mut Doubts) -> Result<Option<Settings>, Refusal> {
+    async fn check_production(&self, cluster: &ClusterId, doubts: &mut Doubts) -> Result<Option<Settings>, Refusal> {
         const UNKNOWN: &str = "it is unknown whether production still runs, and which writes this standby lacks";
         if let Err(why) = self.read_heartbeat().await {
             return doubts.raise(format!("{UNKNOWN}: {why}")).map(|()| None);
@@ -105,7 +106,7 @@ impl Standby {
                 // Whoever forces the promotion wants all that is left of the cluster which this standby has followed.
                 settings.restore.copy = true;
                 if matches!(error, RestoreError::Undecided(_)) {
-                    settings.restore.cluster = cluster.into();
+                    settings.restore.cluster = cluster.clone();
                 }
                 doubts.raise(self.explain(error))?;
             }

@@ -183,7 +183,7 @@ impl Machine {
 
     fn settings(&mut self, log_id: LogId, settings: Settings) -> Result<Response, Fault> {
         if let Some(id) = settings.cluster_id {
-            self.applied.cluster_id = id;
+            self.applied.cluster_id = id.into();
         }
         if let Some(fingerprint) = settings.fingerprint {
             self.require_fingerprint(log_id, fingerprint)?;

@@ -136,7 +136,7 @@ pub(super) fn first_state(
         last_change: last,
         discarded_by_boot: last,
         membership: StoredMembership::new(last, membership),
-        cluster_id: draw_id(world),
+        cluster_id: draw_id(world).into(),
         incarnation: incarnation.into(),
         loaded_sha256: origin.to_string(),
         began_with: origin.to_string(),

@@ -82,7 +82,7 @@ pub struct BasePages {
 pub struct ArchiveProgress {
     /// The term in which this was read.
     pub term: u64,
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     /// The timeline that this database continues; empty if there is none.
     pub timeline: String,
     /// Index of the last archived entry, as far as the cluster knows.

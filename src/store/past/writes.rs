@@ -5,6 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::Error;
+use crate::ids::ClusterId;
 use crate::lifecycle::core::Core;
 use crate::membership::members::Members;
 use rqlite_base::world::UnixTime;
@@ -20,7 +21,7 @@ pub const READ_BYTES_MAX: usize = 1 << 20;
 /// The position up to which this node has applied the log.
 #[derive(Clone, Debug, Default)]
 pub struct AppliedEnd {
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     /// The timeline that the database continues; empty if there is none.
     pub timeline: String,
     /// The index after the last entry with a command, and when that was proposed.

@@ -13,6 +13,7 @@ use futures::{Stream, TryStreamExt};
 use tokio::time::Instant;
 
 use self::gzip::Gzip;
+use crate::ids::ClusterId;
 use crate::leadership::role::Leadership;
 use crate::lifecycle::core::Core;
 use crate::points::EntryId;
@@ -79,7 +80,7 @@ pub struct Options {
 /// Identifies a state of a cluster's database.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DatabaseState {
-    pub cluster_id: String,
+    pub cluster_id: ClusterId,
     pub incarnation: String,
     /// The last entry that changed the database.
     pub changed: EntryId,

@@ -103,7 +103,7 @@ impl Observer for Machine {
         self.shared.trace.line(format_args!("{} applied {index} {:016x}", self.name, content.hash));
         let metadata = Applied::decode(&(entry.state)()).expect("a node can read what it writes");
         let mut history = self.shared.history();
-        history.cluster_ids.insert(metadata.cluster_id.clone());
+        history.cluster_ids.insert(metadata.cluster_id.to_string());
         let time = self.clock.is_right().then(|| self.clock.unix_now());
         history.applied_at.entry(index).or_insert((clock::elapsed(), time));
         history.record_metadata(&self.name, index, Metadata::of(&metadata, entry.open_load));

@@ -82,7 +82,7 @@ impl Archive {
         }
         let shares = timelines.iter().flat_map(|timeline| &timeline.recorded).map(TimelineRecord::path).collect();
         let recorded = TimelineRecord {
-            cluster: timelines.len().to_string(),
+            cluster: timelines.len().to_string().into(),
             timeline: "t".into(),
             standing: Standing::Current,
             is_managed: true,

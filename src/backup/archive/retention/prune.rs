@@ -29,6 +29,7 @@ use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{UnixTime, World};
 use rqlite_objects::{self as objects, Bucket, Condition, Http, Location};
+use rqlite_store::ids::ClusterId;
 
 /// Removes the old timelines beside the backups that `settings` name. If `is_dry_run` is set, only reports what it
 /// would remove.
@@ -99,10 +100,10 @@ pub fn prune<'a>(
             on_progress(&format!("{verb} {objects} objects ({}) in {directory}{rest}", friendly(bytes)));
         }
         let mut total = removed.0.values().map(|tally| tally.bytes).sum();
-        let clusters: BTreeSet<&str> = manifest.timelines.iter().map(|recorded| &*recorded.cluster).collect();
+        let clusters: BTreeSet<&ClusterId> = manifest.timelines.iter().map(|recorded| &recorded.cluster).collect();
         for cluster in clusters {
             let is_over = |recorded: &TimelineRecord| reason_to_stay(recorded, keep, now).is_none();
-            if manifest.timelines.iter().filter(|recorded| recorded.cluster == cluster).all(is_over)
+            if manifest.timelines.iter().filter(|recorded| recorded.cluster == *cluster).all(is_over)
                 && let Some((name, bytes)) = find_copy(&*bucket, location.name(), cluster).await?
             {
                 if !is_dry_run {
@@ -142,7 +143,7 @@ fn settled(Evidence { record, mut manifest, .. }: Evidence) -> Manifest {
             .filter(|recorded| Some(recorded.path()) == running)
             .for_each(|recorded| recorded.standing = Standing::Current);
     } else {
-        let is_open = |listed: &&mut TimelineRecord| record.open().any(|source| *source.cluster == listed.cluster);
+        let is_open = |listed: &&mut TimelineRecord| record.open().any(|source| source.cluster == listed.cluster);
         manifest.timelines.iter_mut().filter(is_open).for_each(|recorded| recorded.standing = Standing::Claiming);
     }
     manifest
@@ -168,9 +169,9 @@ async fn find_ended(
         let written =
             segments.iter().chain(&timeline.bases).map(|listed| listed.object.written).max().unwrap_or_default();
         store_now = store_now.max(written);
-        let at = manifest.position(timeline.cluster(), &timeline.name).unwrap_or_else(|| {
+        let at = manifest.position(&timeline.cluster(), &timeline.name).unwrap_or_else(|| {
             manifest.timelines.push(TimelineRecord {
-                cluster: timeline.cluster().into(),
+                cluster: timeline.cluster(),
                 timeline: timeline.name.clone(),
                 standing: Standing::Former,
                 ..TimelineRecord::default()

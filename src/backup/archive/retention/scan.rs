@@ -19,6 +19,7 @@ use crate::leader::round_error::RoundError;
 use crate::manifest::keeper::Known;
 use crate::manifest::{Manifest, Standing};
 use rqlite_objects::{Bucket, Error, remove_unless_locked};
+use rqlite_store::ids::ClusterId;
 use rqlite_store::schedule::{Outcome, Progress};
 
 /// Longest time between two scans.
@@ -194,13 +195,17 @@ impl Archiver {
 /// Returns the name and the size of the copy that was made of `cluster`'s last full backup when another cluster took
 /// over `name`. Returns `None` if there is no such copy, or if `cluster` has come back and replaced the copy with its
 /// own upload.
-pub(crate) async fn find_copy(bucket: &dyn Bucket, name: &str, cluster: &str) -> Result<Option<(String, u64)>, Error> {
+pub(crate) async fn find_copy(
+    bucket: &dyn Bucket,
+    name: &str,
+    cluster: &ClusterId,
+) -> Result<Option<(String, u64)>, Error> {
     let copy = format!("{name}.{cluster}");
     Ok(bucket.head(&copy).await?.filter(|found| found.labels.contains_key(COPY_OF)).map(|found| (copy, found.size)))
 }
 
 /// Returns whether the copy is gone.
-async fn remove_copy(bucket: &dyn Bucket, name: &str, cluster: &str) -> Result<bool, Error> {
+async fn remove_copy(bucket: &dyn Bucket, name: &str, cluster: &ClusterId) -> Result<bool, Error> {
     match find_copy(bucket, name, cluster).await? {
         Some((copy, _)) => remove_unless_locked(bucket, &copy).await,
         None => Ok(true),

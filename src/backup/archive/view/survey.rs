@@ -168,11 +168,8 @@ impl Surveyed {
     async fn of_first_root(bucket: &Arc<dyn Bucket>, directory: &str, root: ListedObject) -> Result<Self, Error> {
         let mut listed = Timeline::new(directory);
         listed.add(root);
-        let unmanaged = TimelineRecord {
-            cluster: listed.cluster().into(),
-            timeline: listed.name.clone(),
-            ..TimelineRecord::default()
-        };
+        let unmanaged =
+            TimelineRecord { cluster: listed.cluster(), timeline: listed.name.clone(), ..TimelineRecord::default() };
         let mut surveyed = Self { recorded: Some(unmanaged), listed: Some(listed), ..Self::new(directory) };
         surveyed.refresh(bucket, &Timeline::new(directory)).await?;
         Ok(Self { listed: None, ..surveyed })

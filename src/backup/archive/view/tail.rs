@@ -9,11 +9,12 @@ use crate::manifest::TimelineRecord;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::Bucket;
 use rqlite_store::backup::DatabaseState;
+use rqlite_store::ids::ClusterId;
 
 /// A timeline, and where it ends.
 #[derive(Clone)]
 pub(crate) struct TimelineEnd {
-    pub cluster: String,
+    pub cluster: ClusterId,
     pub timeline: Timeline,
     /// The highest index in the name of an object. The timeline reaches at least that far.
     pub(crate) highest: u64,
@@ -56,7 +57,7 @@ impl TimelineEnd {
     /// Returns the end of a `timeline` whose listing ends with `last_segment`.
     pub(crate) async fn after(
         bucket: &dyn Bucket,
-        cluster: &str,
+        cluster: &ClusterId,
         timeline: &Timeline,
         last_segment: Option<Indexed>,
     ) -> Result<Option<Self>, Error> {
@@ -67,13 +68,13 @@ impl TimelineEnd {
 
     /// Returns what the listing shows, or `None` if the timeline has neither a base backup nor a segment.
     /// [`Self::complete`] completes it.
-    fn listed(cluster: &str, timeline: &Timeline, last_segment: Option<Indexed>) -> Option<Self> {
+    fn listed(cluster: &ClusterId, timeline: &Timeline, last_segment: Option<Indexed>) -> Option<Self> {
         let newest = || timeline.bases.last().into_iter().chain(&last_segment);
         let highest = newest().map(|listed| listed.index).max()?;
         let written = newest().map(|listed| listed.object.written).max().unwrap_or_default();
         let last = Ok(LastEntry { term: 0, index: highest, time: UnixTime::EPOCH });
         let timeline = timeline.clone();
-        Some(Self { cluster: cluster.into(), timeline, highest, written, last, state: None, last_segment })
+        Some(Self { cluster: cluster.clone(), timeline, highest, written, last, state: None, last_segment })
     }
 
     /// Reads the last entry. Fails only if the object store as a whole fails. If a single object can't be read, the

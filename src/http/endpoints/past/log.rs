@@ -29,6 +29,7 @@ use rqlite_backup::archive::archiver::Archiver;
 use rqlite_backup::writes::ArchiveCursor;
 use rqlite_db::command::Author;
 use rqlite_store::archive::Archived;
+use rqlite_store::ids::ClusterId;
 use rqlite_store::writes::AppliedEnd;
 
 /// How long a request searches. It then returns what it has found, with a cursor for the next page.
@@ -129,7 +130,7 @@ async fn find(call: &Call, filter: Filter, sees_values: bool) -> Result<Page, Fa
 
 async fn find_in_archive(
     archiver: &Archiver,
-    cluster_id: &str,
+    cluster_id: &ClusterId,
     page: &mut Page,
     deadline: Instant,
 ) -> Result<(), Failure> {
