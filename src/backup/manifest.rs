@@ -21,7 +21,7 @@ use crate::archive::timelines::{self, Timeline};
 use crate::archive::view;
 use crate::lineage::record;
 use rqlite_objects::{Bucket, Labels};
-use rqlite_store::ids::ClusterId;
+use rqlite_store::ids::{ClusterId, TimelineId};
 pub(crate) use standing::Standing;
 
 /// See the module documentation.
@@ -51,7 +51,8 @@ pub(crate) struct TimelineRecord {
     #[serde(deserialize_with = "rqlite_store::ids::unchecked")]
     pub cluster: ClusterId,
     /// Empty if the cluster makes only full backups.
-    pub timeline: String,
+    #[serde(deserialize_with = "rqlite_store::ids::unchecked")]
+    pub timeline: TimelineId,
     pub standing: Standing,
     /// The state that the timeline began with, as an [`identity::Origin`] formatted as a string. Empty if it began
     /// without data.
@@ -169,8 +170,8 @@ impl Manifest {
         .map(|(at, _)| at)
     }
 
-    pub(crate) fn position(&self, cluster: &ClusterId, timeline: &str) -> Option<usize> {
-        self.timelines.iter().position(|recorded| recorded.cluster == *cluster && recorded.timeline == timeline)
+    pub(crate) fn position(&self, cluster: &ClusterId, timeline: &TimelineId) -> Option<usize> {
+        self.timelines.iter().position(|recorded| recorded.cluster == *cluster && recorded.timeline == *timeline)
     }
 
     /// Returns the timeline with the objects of a source of the record.
@@ -199,7 +200,7 @@ impl Manifest {
 impl TimelineRecord {
     /// Returns a timeline that knows nothing about the objects of a source of the record.
     pub(crate) fn of(source: &record::Source) -> Self {
-        let timeline = source.timeline().map(ToString::to_string).unwrap_or_default();
+        let timeline = source.timeline().cloned().unwrap_or_default();
         Self { cluster: source.cluster.clone(), timeline, ..Self::default() }
     }
 

@@ -51,7 +51,7 @@ use rqlite_base::world::{UnixTime, World};
 use rqlite_db::past::DatabaseFile;
 use rqlite_objects::{self as objects, Bucket, Http, Location};
 use rqlite_store::archive::BaseBackup;
-use rqlite_store::ids::ClusterId;
+use rqlite_store::ids::{ClusterId, TimelineId};
 use rqlite_store::load::{DOWNLOAD, Provenance};
 use rqlite_store::points::{DatedEntry, TimelineEntry};
 use rqlite_store::replay::fingerprint_warning;
@@ -306,7 +306,7 @@ async fn current_end(bucket: &dyn Bucket, settings: &Restore) -> Option<Timeline
 }
 
 /// Returns, for the name of each timeline, whose it is and what a recovery does with it.
-pub async fn standings(bucket: &dyn Bucket, settings: &Restore) -> Result<BTreeMap<String, String>, RestoreError> {
+pub async fn standings(bucket: &dyn Bucket, settings: &Restore) -> Result<BTreeMap<TimelineId, String>, RestoreError> {
     let evidence = Evidence::gather(bucket, settings).await?;
     let verdict = evidence.verdict(&Restore { cluster: ClusterId::default(), ..settings.clone() });
     let mut standings = BTreeMap::new();
@@ -337,7 +337,7 @@ pub async fn standings(bucket: &dyn Bucket, settings: &Restore) -> Result<BTreeM
             }
             _ => "an earlier timeline",
         };
-        standings.insert(timeline.to_string(), format!("cluster {}: {standing}", source.cluster));
+        standings.insert(timeline.clone(), format!("cluster {}: {standing}", source.cluster));
     }
     Ok(standings)
 }

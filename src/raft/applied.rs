@@ -8,6 +8,7 @@ use prost::Message;
 use super::activity::Activity;
 use super::attestation::Digest;
 use super::convert;
+use super::ids::TimelineId;
 use super::runs::{self, Runs};
 use super::types::{LogId, StoredMembership, proto};
 use super::undos::Undos;
@@ -65,7 +66,7 @@ pub struct Applied {
     /// When the last command was proposed, in milliseconds since 1970.
     pub time_ms: u64,
     /// The archive's timeline that continues from this database; empty if there is none.
-    pub timeline: String,
+    pub timeline: TimelineId,
     /// Index of the last entry that the archive has.
     pub archived: u64,
     /// The cluster's format version ([`rqlite_base::format_version`]).
@@ -229,7 +230,7 @@ impl From<&Applied> for proto::Applied {
             changes: applied.changes,
             delivered: applied.delivered,
             time_ms: applied.time_ms,
-            timeline: applied.timeline.clone(),
+            timeline: applied.timeline.to_string(),
             archived: applied.archived,
             format_version: applied.format_version,
             release: format_version::release(applied.format_version).into(),
@@ -277,7 +278,7 @@ impl TryFrom<proto::Applied> for Applied {
             changes: message.changes,
             delivered: message.delivered,
             time_ms: message.time_ms,
-            timeline: message.timeline,
+            timeline: message.timeline.into(),
             archived: message.archived,
             format_version: format_version::named(message.format_version),
             statement_bytes: message.statement_bytes,

@@ -12,6 +12,7 @@ pub mod applied;
 mod apply_time;
 pub mod archive;
 pub mod attestation;
+pub mod ids;
 pub mod load;
 pub mod machine;
 pub mod observed;

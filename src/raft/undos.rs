@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use prost::Message;
 
+use super::ids::TimelineId;
 use super::types::proto::AppliedUndo;
 use rqlite_db::command::Outline;
 use rqlite_db::command::undone::{Undone, WriteNumber};
@@ -21,12 +22,12 @@ pub struct Undos(pub(crate) Arc<[AppliedUndo]>);
 
 impl Undos {
     /// Records that the entry at `index` of `timeline` has done what `outline` says.
-    pub(crate) fn note(&mut self, timeline: &str, index: u64, Outline { undone, is_complete, .. }: Outline) {
+    pub(crate) fn note(&mut self, timeline: &TimelineId, index: u64, Outline { undone, is_complete, .. }: Outline) {
         if Undone::parse(&undone).is_none() {
             return;
         }
         let mut undos = self.0.to_vec();
-        undos.push(AppliedUndo { index, undone, is_complete, timeline: timeline.into() });
+        undos.push(AppliedUndo { index, undone, is_complete, timeline: timeline.to_string() });
         while undos.iter().map(Message::encoded_len).sum::<usize>() > BYTES_MAX
             && let Some(oldest) = undos[..undos.len() - 1].iter().position(|undo| undo.index != FORGOTTEN)
         {
@@ -96,11 +97,11 @@ mod tests {
         let mut undos = Undos::default();
         let outline = |write: &str| Outline { undone: format!("write={write}"), ..Outline::default() };
         let found = |undos: &Undos, write| undos.of(&Undone::parse(&outline(write).undone)?).map(|undo| undo.index);
-        undos.note("a", 9, outline("4..6"));
+        undos.note(&"a".into(), 9, outline("4..6"));
         assert_eq!(["5", "a/5", "b/5", "7"].map(|write| found(&undos, write)), [Some(9), Some(9), None, None]);
-        undos.note("c", 12, outline("a/9"));
+        undos.note(&"c".into(), 12, outline("a/9"));
         assert_eq!(["5", "9"].map(|write| found(&undos, write)), [None, Some(12)]);
-        (1_000..2_000).for_each(|write| undos.note("c", write + 1_000, outline(&write.to_string())));
+        (1_000..2_000).for_each(|write| undos.note(&"c".into(), write + 1_000, outline(&write.to_string())));
         assert_eq!(["999", "1000", "1999"].map(|write| found(&undos, write)), [None, Some(FORGOTTEN), Some(2_999)]);
         assert!((300..1_500).contains(&undos.0.len()), "{}", undos.0.len());
     }

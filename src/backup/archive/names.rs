@@ -21,7 +21,7 @@ use crate::access::unpack::Error;
 use rqlite_base::point_name;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{self as objects, Bucket, Condition, Http, Labels, Location, put};
-use rqlite_store::ids::ClusterId;
+use rqlite_store::ids::{ClusterId, TimelineId};
 
 const SUFFIX: &str = ".point";
 
@@ -37,7 +37,8 @@ pub struct NamedPoint {
     pub name: String,
     #[serde(deserialize_with = "rqlite_store::ids::unchecked")]
     pub(crate) cluster: ClusterId,
-    pub timeline: String,
+    #[serde(deserialize_with = "rqlite_store::ids::unchecked")]
+    pub timeline: TimelineId,
     /// The last log entry in the base backup.
     pub index: u64,
     /// The file name of the base backup's root, which is the same in `base/` and in `kept/`.

@@ -18,7 +18,7 @@ use rqlite_base::world::UnixTime;
 use rqlite_objects::encrypted::{NO_KEY, is_encrypted};
 use rqlite_objects::{self as objects, Bucket, Content, ListedObject, Listing, Location};
 use rqlite_store::archive::{Archived, BaseBackup, Decoder, IndexedDigest};
-use rqlite_store::ids::ClusterId;
+use rqlite_store::ids::{ClusterId, TimelineId};
 use rqlite_store::points::{DatedEntry, EntryId};
 use rqlite_store::writes::{Outcome, READ_BYTES_MAX};
 
@@ -76,7 +76,7 @@ impl LastEntry {
 pub struct Timeline {
     /// The prefix of all its objects. It ends with a slash.
     pub(crate) directory: String,
-    pub name: String,
+    pub name: TimelineId,
     /// Oldest first.
     pub bases: Vec<Indexed>,
     /// Older base backups that are kept without their log, oldest first.
@@ -100,7 +100,7 @@ pub(crate) fn root_of(name: &str) -> String {
 }
 
 /// Returns the directory of a timeline.
-pub(crate) fn directory(location: &Location, cluster: &ClusterId, timeline: &str) -> String {
+pub(crate) fn directory(location: &Location, cluster: &ClusterId, timeline: &TimelineId) -> String {
     format!("{}{cluster}/{timeline}/", root(location))
 }
 

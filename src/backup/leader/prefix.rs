@@ -64,7 +64,8 @@ pub(crate) fn heartbeat_name(name: &str) -> String {
 
 /// Returns what a heartbeat with these `labels` says about the database: its last change, as of which time.
 pub(crate) fn last_change(labels: &Labels) -> Option<(TimelineEntry, UnixTime)> {
-    let entry = TimelineEntry { timeline: labels.get(TIMELINE)?.clone(), index: labels.get(CHANGED)?.parse().ok()? };
+    let entry =
+        TimelineEntry { timeline: labels.get(TIMELINE)?.as_str().into(), index: labels.get(CHANGED)?.parse().ok()? };
     Some((entry, identity::time(labels)?))
 }
 
@@ -304,7 +305,7 @@ impl Prefix {
             Labels::from([(CLUSTER.into(), cluster.to_string()), (NONCE.into(), nonce), (TIME.into(), time)]);
         let timeline = self.store.log().applied_end().timeline;
         if has_begun(&timeline) {
-            labels.insert(TIMELINE.into(), timeline);
+            labels.insert(TIMELINE.into(), timeline.into());
             // Only with a lease does this node know that no other leader has accepted a write.
             if self.store.leadership().has_read_lease() && self.store.archive().follows_log() {
                 labels.insert(CHANGED.into(), self.store.archive().last_change().to_string());

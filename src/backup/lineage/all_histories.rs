@@ -200,7 +200,7 @@ impl World {
                     self.start(Origin { marks: source.marks(), ..Origin::default() }, objects.end().has);
                 } else {
                     let point = objects.log.iter().rfind(|entry| entry.has != objects.end().has && entry.has != 0)?;
-                    let end = Some(TimelineEntry { timeline: source.timeline()?.to_string(), index: point.id.index });
+                    let end = Some(TimelineEntry { timeline: source.timeline()?.clone(), index: point.id.index });
                     self.start(Origin { end, ..Origin::default() }, point.has);
                     self.is_tangled = true;
                 }

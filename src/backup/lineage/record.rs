@@ -158,8 +158,8 @@ impl Record {
         self.sources.iter().rfind(|source| source.place == Place::Backups && source.reached.is_some())
     }
 
-    pub(crate) fn source_of(&self, timeline: &str) -> Option<&Source> {
-        self.sources.iter().find(|source| source.timeline().is_some_and(|id| **id == *timeline))
+    pub(crate) fn source_of(&self, timeline: &TimelineId) -> Option<&Source> {
+        self.sources.iter().find(|source| source.timeline() == Some(timeline))
     }
 
     pub(crate) fn position(&self, cluster: &ClusterId, place: &Place) -> Option<usize> {
@@ -192,7 +192,8 @@ impl Record {
             (Some(writes), _) | (None, Some(writes)) => writes,
             // Data from elsewhere counts as a write, so that no cluster without it is taken instead.
             (None, None) => {
-                let (name, index) = origin.end.as_ref().map_or((&origin.sha256, 0), |end| (&end.timeline, end.index));
+                let (name, index) =
+                    origin.end.as_ref().map_or((origin.sha256.as_str(), 0), |end| (end.timeline.as_str(), end.index));
                 let run = RunId::parse(&name.chars().filter(char::is_ascii_alphanumeric).take(16).collect::<String>());
                 Writes::up_to(run.map(|run| Mark { run, entry: EntryId { term: 0, index } }).as_slice())
             }

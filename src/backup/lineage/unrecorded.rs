@@ -41,7 +41,7 @@ impl Evidence {
             origins.extend(self.account_for(name, backup).map(|at| (at, origin)));
         }
         // Releases before 0.4.0 show themselves only by their heartbeats and their full backups.
-        let is_unknown = heartbeat.get(TIMELINE).is_some_and(|timeline| !self.has_timeline(timeline));
+        let is_unknown = heartbeat.get(TIMELINE).is_some_and(|timeline| !self.has_timeline(&timeline.as_str().into()));
         if self.version.is_none() || self.record.sources.len() > known || is_unknown {
             let is_only_rqlite =
                 !self.record.sources.is_empty() && self.record.sources.iter().all(full_backup::is_foreign);
@@ -96,8 +96,8 @@ impl Evidence {
         self.find_end(bucket, settings, at).await.map(|()| at)
     }
 
-    fn has_timeline(&self, name: &str) -> bool {
-        self.record.sources.iter().filter_map(Source::timeline).any(|timeline| **timeline == *name)
+    fn has_timeline(&self, name: &TimelineId) -> bool {
+        self.record.sources.iter().filter_map(Source::timeline).any(|timeline| timeline == name)
     }
 
     /// Returns the sources that only the manifest has. `owner` is the cluster that makes the full backups.
@@ -194,7 +194,7 @@ impl Evidence {
             if let Some(previous) = listed.iter().find(|other| other.name == first.previous.timeline)
                 && previous.newest_segments(bucket).await?.last().is_some_and(|last| last.index > first.previous.index)
             {
-                forks.push(if heartbeat.get(TIMELINE) == Some(&previous.name) {
+                forks.push(if heartbeat.get(TIMELINE).is_some_and(|named| *named == previous.name) {
                     &timeline.name
                 } else {
                     &previous.name
@@ -209,7 +209,7 @@ impl Evidence {
             sources.push((source, first.origin()));
         }
         for (source, _) in &mut sources {
-            if let Some(id) = source.timeline().filter(|id| forks.iter().any(|fork| ***id == ***fork)) {
+            if let Some(id) = source.timeline().filter(|id| forks.contains(id)) {
                 source.history = History::unknown(RunId::from(id));
             }
         }

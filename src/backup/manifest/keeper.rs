@@ -25,7 +25,7 @@ use crate::lineage::rule::Role;
 use rqlite_base::world::World;
 use rqlite_objects::{Bucket, Condition, Error, Http};
 use rqlite_store::Store;
-use rqlite_store::ids::ClusterId;
+use rqlite_store::ids::{ClusterId, TimelineId};
 use rqlite_store::points::TimelineEntry;
 use rqlite_store::timeline::TimelineState;
 
@@ -62,7 +62,7 @@ struct Facts {
 /// A timeline that this node's log continues.
 #[derive(Clone, Default)]
 pub(crate) struct OwnTimeline {
-    pub name: String,
+    pub name: TimelineId,
     /// The first entry that this process has archived in the timeline; 0 if this process has begun the timeline.
     pub from: u64,
     /// The timeline before it, and the last entry that the two share. Empty if there is none.

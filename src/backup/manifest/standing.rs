@@ -46,7 +46,7 @@ impl Manifest {
             // The timeline may have begun since the record was read.
             let mut sources = record.sources_of(&recorded.cluster);
             if !sources.any(|known| {
-                recorded.timeline.is_empty() || known.timeline().is_some_and(|id| **id == recorded.timeline)
+                recorded.timeline.is_empty() || known.timeline().is_some_and(|id| *id == recorded.timeline)
             }) {
                 recorded.standing = Standing::Claiming;
                 continue;

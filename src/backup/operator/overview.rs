@@ -20,6 +20,7 @@ use crate::full::memory::AutoBackups;
 use crate::past::ancestry::{Ancestor, Ancestry};
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{Bucket, has_time, split};
+use rqlite_store::ids::TimelineId;
 use rqlite_store::points::DatedEntry;
 use rqlite_store::schedule::{Duty, FINDINGS_MAX};
 
@@ -37,8 +38,8 @@ pub struct Overview {
     /// The periods in which the search for gaps has found a lost or damaged object.
     pub gaps: Vec<Extent>,
     /// The base backups that have their log, and those that are kept without it, each with the name of its timeline.
-    pub base_backups: Vec<(String, DatedEntry)>,
-    pub kept: Vec<(String, DatedEntry)>,
+    pub base_backups: Vec<(TimelineId, DatedEntry)>,
+    pub kept: Vec<(TimelineId, DatedEntry)>,
     pub points: Vec<NamedPoint>,
     /// When the clusters that this one descends from were recovered.
     pub recoveries: Vec<UnixTime>,
@@ -50,7 +51,7 @@ pub struct Overview {
 /// A part of a timeline.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Extent {
-    pub timeline: String,
+    pub timeline: TimelineId,
     pub from: DatedEntry,
     pub to: DatedEntry,
 }

@@ -163,9 +163,8 @@ impl Link {
             let cluster = ClusterId::from(run.as_str());
             // Two copies of one disk write two timelines under the same id.
             let is_shared = |range: &&Range| {
-                let mut sources = record
-                    .sources_of(&cluster)
-                    .filter(|source| source.timeline().is_some_and(|id| **id == range.timeline.name));
+                let mut sources =
+                    record.sources_of(&cluster).filter(|source| source.timeline() == Some(&range.timeline.name));
                 sources.all(|source| {
                     inherited.contains(&source.history.at(source.reached.unwrap_or_default().min(*entry)))
                 })
@@ -229,7 +228,7 @@ mod tests {
     fn chosen(link: Link, all: &[Range], second: u64) -> Option<String> {
         let point = RecoveryPoint::Time { timeline: None, time: UnixTime::from_secs(second) };
         let mut ancestors = link.ancestors(all, &Record::default()).into_iter();
-        ancestors.find(|ancestor| ancestor.find(&point).is_some()).map(|ancestor| ancestor.range.timeline.name)
+        ancestors.find(|ancestor| ancestor.find(&point).is_some()).map(|ancestor| ancestor.range.timeline.name.into())
     }
 
     #[test]

@@ -32,6 +32,7 @@ use rqlite_base::world::{World, spawn};
 use rqlite_db::temporary::TemporaryDirectory;
 use rqlite_objects::{Bucket, Http, Location};
 use rqlite_store::course::Course;
+use rqlite_store::ids::TimelineId;
 use rqlite_store::points::DatedEntry;
 use rqlite_store::time_travel::{self, DatabaseCopy, RECENT, Source};
 use rqlite_store::writes::AppliedEnd;
@@ -77,7 +78,7 @@ fn failed(error: impl Into<Cause>) -> Error {
     Error::Failed(error.into().into())
 }
 
-fn not_inherited(timeline: &str) -> Error {
+fn not_inherited(timeline: &TimelineId) -> Error {
     Error::Unknown(format!(
         "this recovery point isn't in the past of this database, but timeline {timeline} has it. Read it with \
          `rqlited -restore-from SETTINGS -at {timeline}/POINT`"
@@ -273,7 +274,7 @@ impl CopySource {
         let AppliedEnd { timeline, .. } = self.store.log().applied_end();
         let restored_ms = if self.archive.is_some() { self.store.observed().applied.times.restored_ms } else { 0 };
         let own_name = own_timeline(&timeline);
-        let is_own = |name: &str| Source::of(name).is_own_log(own_name);
+        let is_own = |name: &str| Source::of(name).is_own_log(&own_name);
         let index = match point {
             // Until its recovery, this cluster's own log has only an empty database.
             RecoveryPoint::Time { time, .. }
@@ -296,7 +297,7 @@ impl CopySource {
             && (has_recent_past || has_begun(&timeline))
         {
             let _replaying = cache.recent_lock.lock().await;
-            match self.store.time_travel().restore_recent(own_name, index, &self.course).await {
+            match self.store.time_travel().restore_recent(&own_name, index, &self.course).await {
                 Ok(Some(copy)) => return Ok(copy),
                 Ok(None) => {}
                 Err(store::Error::Refused(why)) => return Err(Error::Unknown(why)),
@@ -385,7 +386,7 @@ impl CopySource {
         &self,
         (http, location): &(Http, Location),
         wanted: &RecoveryPoint,
-        timeline: &str,
+        timeline: &TimelineId,
         index: Option<u64>,
     ) -> Result<(Arc<dyn Bucket>, Ancestor, RecoveryPoint), Error> {
         let mut candidates = vec![wanted.clone()];
@@ -398,7 +399,7 @@ impl CopySource {
             // The database is the same after `index` and after `changed`, but a base backup may lie between them, so
             // the archive may have only one of the two.
             candidates
-                .splice(..0, [index, changed].map(|index| RecoveryPoint::Entry { timeline: timeline.into(), index }));
+                .splice(..0, [index, changed].map(|index| RecoveryPoint::Entry { timeline: timeline.clone(), index }));
         }
         let read = Ancestry::read(http, location, &self.store).await;
         let (bucket, Ancestry { ancestors, all }) = read.map_err(|error| failed(explain(location, error.into())))?;
@@ -421,6 +422,6 @@ impl CopySource {
 }
 
 /// Returns the name under which clients get the recovery points of the cluster's own log, whose timeline is `timeline`.
-pub fn own_timeline(timeline: &str) -> &str {
-    if has_begun(timeline) { timeline } else { RECENT }
+pub fn own_timeline(timeline: &TimelineId) -> TimelineId {
+    if has_begun(timeline) { timeline.clone() } else { RECENT.into() }
 }

@@ -16,7 +16,7 @@ use rqlite_objects::{Bucket, ListedObject, answered};
 use rqlite_store::archive::Archived;
 
 use super::ancestry::{Ancestor, Ancestry};
-use rqlite_store::ids::ClusterId;
+use rqlite_store::ids::{ClusterId, TimelineId};
 use rqlite_store::timeline::TimelineState;
 use rqlite_store::writes::Outcome;
 
@@ -47,13 +47,13 @@ impl<'a> ArchiveCursor<'a> {
     pub async fn open(
         archiver: &'a Archiver,
         cluster_id: &ClusterId,
-        name: &str,
+        name: &TimelineId,
         end: u64,
         until: Option<UnixTime>,
     ) -> Result<Self, Error> {
         let bucket = archiver.bucket()?;
         let directory = timelines::directory(&archiver.location, cluster_id, name);
-        let timeline = Timeline { name: name.into(), ..Timeline::new(&directory) };
+        let timeline = Timeline { name: name.clone(), ..Timeline::new(&directory) };
         let mut cursor = Self { archiver, bucket, timeline, ancestry: None, end, until, segments: VecDeque::new() };
         if !has_begun(name) {
             return Ok(cursor);
@@ -61,7 +61,7 @@ impl<'a> ArchiveCursor<'a> {
         cursor.timeline = answered(Timeline::open(&*cursor.bucket, &directory)).await?;
         if cursor.timeline.bases.is_empty()
             && let Some(found) =
-                cursor.ancestors().await?.iter().find(|found| found.range.timeline.name == name).cloned()
+                cursor.ancestors().await?.iter().find(|found| found.range.timeline.name == *name).cloned()
         {
             cursor.timeline = found.range.timeline;
             cursor.end = end.min(found.last.saturating_add(1));
@@ -71,7 +71,7 @@ impl<'a> ArchiveCursor<'a> {
     }
 
     /// Name of the timeline that the next entries belong to.
-    pub fn timeline(&self) -> &str {
+    pub fn timeline(&self) -> &TimelineId {
         &self.timeline.name
     }
 

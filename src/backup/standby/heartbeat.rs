@@ -8,7 +8,7 @@ use crate::access::identity::{self, CLUSTER};
 use crate::leader::prefix::{FREE_AFTER, HEARTBEAT_INTERVAL_MAX, TIMELINE, last_change, released_after};
 use rqlite_base::world::UnixTime;
 use rqlite_objects::Labels;
-use rqlite_store::ids::ClusterId;
+use rqlite_store::ids::{ClusterId, TimelineId};
 
 /// A running production rewrites its heartbeat within this time, even across a failover.
 pub(super) const SILENT_AFTER: Duration = HEARTBEAT_INTERVAL_MAX.saturating_add(Duration::from_secs(20));
@@ -27,13 +27,13 @@ impl Heartbeat {
         Self { time: identity::time(&labels).unwrap_or_default().min(now), labels, first_read: Instant::now() }
     }
 
-    pub(super) fn names(&self, timeline: &str) -> bool {
+    pub(super) fn names(&self, timeline: &TimelineId) -> bool {
         self.labels.get(TIMELINE).is_some_and(|named| named == timeline)
     }
 
     /// Whether the state after the entry at `index` has all writes that production had at [`Self::time`].
-    pub(super) fn confirms(&self, timeline: &str, index: u64) -> bool {
-        last_change(&self.labels).is_some_and(|(change, _)| change.timeline == timeline && change.index <= index)
+    pub(super) fn confirms(&self, timeline: &TimelineId, index: u64) -> bool {
+        last_change(&self.labels).is_some_and(|(change, _)| change.timeline == *timeline && change.index <= index)
     }
 
     pub(super) fn has_stopped(&self) -> bool {

@@ -20,7 +20,7 @@ use crate::recovery::newest::Newest;
 use crate::recovery::restore_error::RestoreError;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{Event, spawn};
-use rqlite_store::ids::ClusterId;
+use rqlite_store::ids::{ClusterId, TimelineId};
 use rqlite_store::origin::Origin;
 use rqlite_store::points::TimelineEntry;
 
@@ -183,7 +183,7 @@ impl Standby {
         }
     }
 
-    fn describe(&self, timeline: &str, index: u64, Doubts { warnings, .. }: Doubts) -> Promoted {
+    fn describe(&self, timeline: &TimelineId, index: u64, Doubts { warnings, .. }: Doubts) -> Promoted {
         Promoted { at: format!("{timeline}/{index}"), current_at: rfc3339(self.store.standby().current_at()), warnings }
     }
 }

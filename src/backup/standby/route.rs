@@ -4,7 +4,7 @@ use std::cmp::min_by_key;
 
 use crate::lineage::history::Writes;
 use crate::lineage::record::{Record, Source, Status};
-use rqlite_store::ids::RunId;
+use rqlite_store::ids::{RunId, TimelineId};
 use rqlite_store::points::{EntryId, Mark};
 use rqlite_store::standby::Position;
 
@@ -42,8 +42,8 @@ pub(super) fn choose(record: &Record, chosen: &Source, position: &Position, is_a
 
 /// Returns the entry of `timeline` from which reads may go on, after its base backup at `base` has replaced the
 /// database at `position`.
-pub(super) fn first_readable(record: &Record, timeline: &str, base: EntryId, position: &Position) -> EntryId {
-    if timeline == position.timeline {
+pub(super) fn first_readable(record: &Record, timeline: &TimelineId, base: EntryId, position: &Position) -> EntryId {
+    if *timeline == position.timeline {
         return base.max(position.shown);
     }
     let shown = shown(record, position);

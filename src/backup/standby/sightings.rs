@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use rqlite_store::ids::TimelineId;
 use rqlite_store::points::TimelineEntry;
 
 /// How far the archive's timelines reached at two earlier times.
@@ -25,7 +26,7 @@ impl Sightings {
     }
 
     /// Whether the entry is known to be older than the delay. That takes two delays at most.
-    pub(super) fn is_old(&self, timeline: &str, index: u64) -> bool {
-        self.old.iter().any(|end| end.timeline == timeline && index <= end.index)
+    pub(super) fn is_old(&self, timeline: &TimelineId, index: u64) -> bool {
+        self.old.iter().any(|end| end.timeline == *timeline && index <= end.index)
     }
 }

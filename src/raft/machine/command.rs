@@ -203,7 +203,7 @@ impl Machine {
             self.remove_unneeded_changes()?;
         }
         if let Some(line) = settings.timeline {
-            self.applied.timeline = line;
+            self.applied.timeline = line.into();
         }
         if let Some(bytes) = settings.statement_bytes {
             self.applied.statement_bytes = bytes;
@@ -411,7 +411,7 @@ impl Machine {
         let applied = Applied {
             incarnation: boot.incarnation.clone(),
             discarded_by_boot: Some(log_id),
-            timeline: String::new(),
+            timeline: Default::default(),
             unarchived_loads: Default::default(),
             ..loaded
         };

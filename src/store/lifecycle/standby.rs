@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::core::Core;
 use super::takeover::first_state;
+use crate::ids::TimelineId;
 use crate::leadership::role::Leadership;
 use crate::past::archive::{Archived, BaseBackup, Descent};
 use crate::past::origin::Origin;
@@ -41,7 +42,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Which state of production a standby has.
 #[derive(Clone, Debug)]
 pub struct Position {
-    pub timeline: String,
+    pub timeline: TimelineId,
     pub descent: Descent,
     /// When the last entry was proposed.
     pub time: UnixTime,
@@ -54,7 +55,7 @@ impl Position {
     fn of(applied: &Applied) -> Option<Self> {
         let following = applied.following.as_ref()?;
         Some(Self {
-            timeline: following.timeline.clone(),
+            timeline: following.timeline.as_str().into(),
             descent: Descent::of(applied)?,
             time: UnixTime::from_millis(applied.time_ms),
             shown: EntryId { term: following.shown_term, index: following.shown_index },
@@ -93,8 +94,8 @@ fn has_shown_state(machine: &Machine) -> bool {
     Position::of(machine.applied()).is_some_and(|position| position.index() >= position.shown.index)
 }
 
-fn following(timeline: String, shown: EntryId) -> Option<Following> {
-    Some(Following { timeline, shown_term: shown.term, shown_index: shown.index })
+fn following(timeline: TimelineId, shown: EntryId) -> Option<Following> {
+    Some(Following { timeline: timeline.into(), shown_term: shown.term, shown_index: shown.index })
 }
 
 /// Changes the database of a standby. A call of any method but [`Self::promote`] may be cancelled.
@@ -182,7 +183,7 @@ impl StandbyDatabase {
     pub async fn install(
         self: &Arc<Self>,
         path: PathBuf,
-        timeline: String,
+        timeline: TimelineId,
         base: BaseBackup,
         shown: EntryId,
         replacement: Replacement,

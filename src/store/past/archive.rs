@@ -17,7 +17,7 @@ use prost::Message;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
-use super::ids::ClusterId;
+use super::ids::{ClusterId, TimelineId};
 use super::origin::Origin;
 use super::points::EntryId;
 use super::points::{DatedEntry, TimelineEntry};
@@ -58,7 +58,7 @@ const ASK_INTERVAL: Duration = Duration::from_millis(50);
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Whether the stored [`TimelineState`] names a timeline that exists in the archive.
-pub fn has_begun(timeline: &str) -> bool {
+pub fn has_begun(timeline: &TimelineId) -> bool {
     matches!(TimelineState::decode(timeline), TimelineState::Begun(_))
 }
 
@@ -84,7 +84,7 @@ pub struct ArchiveProgress {
     pub term: u64,
     pub cluster_id: ClusterId,
     /// The timeline that this database continues; empty if there is none.
-    pub timeline: String,
+    pub timeline: TimelineId,
     /// Index of the last archived entry, as far as the cluster knows.
     pub archived: u64,
     /// Index of the last entry that changed the database.
@@ -131,7 +131,7 @@ pub struct BaseBackup {
     /// Index of the last entry that changed the database.
     pub changed: u64,
     /// The timeline that this database continues.
-    pub timeline: String,
+    pub timeline: TimelineId,
     /// When the entry at `index` was proposed. If that entry has no command, this is the time of
     /// the last earlier entry that has one.
     pub time: UnixTime,
@@ -171,7 +171,7 @@ impl BaseBackup {
         let message = proto::Base {
             applied: Some((&self.applied).into()),
             version: self.version.clone(),
-            previous: self.previous.timeline.clone(),
+            previous: self.previous.timeline.to_string(),
             previous_end: self.previous.index,
             latest_ms: self.latest.as_millis(),
             is_of_load: self.is_of_load,
@@ -185,7 +185,7 @@ impl BaseBackup {
         let applied = Applied::try_from(message.applied.ok_or(InvalidDescription::NoState)?)?;
         let base = Self::new(applied, message.version).ok_or(InvalidDescription::NothingApplied)?;
         let latest = base.latest.max(UnixTime::from_millis(message.latest_ms));
-        let previous = TimelineEntry { timeline: message.previous, index: message.previous_end };
+        let previous = TimelineEntry { timeline: message.previous.into(), index: message.previous_end };
         Ok(Self { previous, latest, is_of_load: message.is_of_load, ..base })
     }
 
@@ -379,7 +379,7 @@ impl Archive {
     }
 
     /// Returns the timeline that this database continues, and the index of its last archived entry.
-    pub fn position(&self) -> (String, u64) {
+    pub fn position(&self) -> (TimelineId, u64) {
         let observed = self.core.observed.get();
         self.position_or(observed.applied.timeline.clone(), observed.applied.archived)
     }
@@ -421,12 +421,17 @@ impl Archive {
     /// but merely doesn't need them.
     pub async fn set_archived(
         &self,
-        timeline: Option<String>,
+        timeline: Option<TimelineId>,
         archived: u64,
         saved: Option<UnixTime>,
     ) -> Result<(), Error> {
         let saved = saved.map(|time| Saved { index: archived, time_ms: time.as_millis() });
-        let settings = Settings { timeline: timeline.clone(), archived: Some(archived), saved, ..Settings::default() };
+        let settings = Settings {
+            timeline: timeline.as_deref().map(String::from),
+            archived: Some(archived),
+            saved,
+            ..Settings::default()
+        };
         self.unless_alone(async { self.proposer.propose(Kind::Settings(settings)).await.map(drop) }).await?;
         self.note_position(timeline, archived);
         Ok(())

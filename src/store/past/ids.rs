@@ -1,10 +1,7 @@
 //! The ids of clusters, timelines and runs. Each kind has a type of its own: see [`rqlite_peer::id`].
 
 pub use rqlite_peer::ids::{ClusterId, InvalidId, unchecked};
-
-rqlite_peer::id! {
-    TimelineId
-}
+pub use rqlite_raft::ids::TimelineId;
 
 rqlite_peer::id! {
     /// Names a sequence of writes, usually those of one term ([`rqlite_raft::runs`]). Where terms are unknown, the id of

@@ -4,7 +4,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use super::ids::{InvalidId, RunId};
+use super::ids::{InvalidId, RunId, TimelineId};
 use rqlite_base::world::UnixTime;
 
 /// A log entry, and when it was proposed. Values are ordered by their index first.
@@ -24,7 +24,7 @@ pub struct EntryId {
 /// An entry of a timeline in the log archive. The default has an empty name, and stands for no timeline.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct TimelineEntry {
-    pub timeline: String,
+    pub timeline: TimelineId,
     pub index: u64,
 }
 

@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use super::course::Narrowed;
 use super::writes::AppliedLog;
 use crate::Error;
+use crate::ids::TimelineId;
 use crate::lifecycle::core::Core;
 use crate::statements::consistency::{Consistency, ReadBasis};
 use crate::statements::execute::check_pragmas;
@@ -60,7 +61,7 @@ impl<'a> Source<'a> {
     }
 
     /// Whether the indexes are those of the cluster's own log, whose timeline is `own`.
-    pub fn is_own_log(self, own: &str) -> bool {
+    pub fn is_own_log(self, own: &TimelineId) -> bool {
         self == Self::Recent || self == Source::of(own)
     }
 }
@@ -80,7 +81,7 @@ pub struct DatabaseCopy {
 #[derive(Clone, Debug, PartialEq)]
 pub struct RestoredPoint {
     /// The timeline that the copy comes from, or [`RECENT`] or [`FILE`].
-    pub timeline: String,
+    pub timeline: TimelineId,
     /// Index of the last entry that the copy contains, and when that entry was proposed. A copy
     /// from a file has a random number as its index, and may have no time.
     pub index: u64,

@@ -2,6 +2,7 @@
 //! and decodes.
 
 use super::points::TimelineEntry;
+use crate::ids::TimelineId;
 
 /// How far the cluster has got with its timeline in the log archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,11 +14,11 @@ pub enum TimelineState {
     /// placeholder `-TIMELINE-INDEX`, or `-` if there is no previous timeline.
     Beginning { after: TimelineEntry },
     /// The archive has the timeline with this name. Stored as the name.
-    Begun(String),
+    Begun(TimelineId),
 }
 
 impl TimelineState {
-    pub fn decode(stored: &str) -> Self {
+    pub fn decode(stored: &TimelineId) -> Self {
         match stored.strip_prefix('-') {
             Some(previous) => {
                 let after = previous.rsplit_once('-').and_then(|(timeline, index)| {
@@ -26,15 +27,15 @@ impl TimelineState {
                 Self::Beginning { after: after.unwrap_or_default() }
             }
             None if stored.is_empty() => Self::None,
-            None => Self::Begun(stored.into()),
+            None => Self::Begun(stored.clone()),
         }
     }
 
-    pub fn encode(&self) -> String {
+    pub fn encode(&self) -> TimelineId {
         match self {
-            Self::None => String::new(),
+            Self::None => TimelineId::default(),
             Self::Beginning { after } if after.timeline.is_empty() => "-".into(),
-            Self::Beginning { after } => format!("-{}-{}", after.timeline, after.index),
+            Self::Beginning { after } => format!("-{}-{}", after.timeline, after.index).into(),
             Self::Begun(name) => name.clone(),
         }
     }
@@ -56,7 +57,7 @@ mod tests {
             ("-ab-17", TimelineState::Beginning { after: TimelineEntry { timeline: "ab".into(), index: 17 } }),
             ("ab", TimelineState::Begun("ab".into())),
         ] {
-            assert_eq!(TimelineState::decode(stored), state);
+            assert_eq!(TimelineState::decode(&stored.into()), state);
             assert_eq!(state.encode(), stored);
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use crate::Error;
-use crate::ids::ClusterId;
+use crate::ids::{ClusterId, TimelineId};
 use crate::lifecycle::core::Core;
 use crate::membership::members::Members;
 use rqlite_base::world::UnixTime;
@@ -23,7 +23,7 @@ pub const READ_BYTES_MAX: usize = 1 << 20;
 pub struct AppliedEnd {
     pub cluster_id: ClusterId,
     /// The timeline that the database continues; empty if there is none.
-    pub timeline: String,
+    pub timeline: TimelineId,
     /// The index after the last entry with a command, and when that was proposed.
     pub next: u64,
     pub time: Option<UnixTime>,

@@ -41,7 +41,7 @@ pub fn prove<'a>(
                 on_progress(&format!("timeline {name} was verified before"));
                 continue;
             }
-            let directory = directory.join(name);
+            let directory = directory.join(name.to_string());
             let proving = async {
                 let base = timelines::describe(&*bucket, &before.object.name).await?;
                 if let Some(why) =

@@ -19,6 +19,7 @@ use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{UnixTime, World};
 use rqlite_objects::{Bucket, ListedObject};
 use rqlite_store::archive::BaseBackup;
+use rqlite_store::ids::TimelineId;
 use rqlite_store::points::DatedEntry;
 
 /// Up to this number, a timeline's segments are read completely.
@@ -45,7 +46,7 @@ pub struct Restorable {
 
 /// Recovery points without a gap between them.
 pub struct Stretch {
-    timeline: String,
+    timeline: TimelineId,
     base: BaseBackup,
     pub(crate) last: DatedEntry,
     gap: Option<Error>,

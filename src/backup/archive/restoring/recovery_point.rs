@@ -7,6 +7,7 @@ use chrono::{DateTime, FixedOffset, SecondsFormat, Utc};
 
 use rqlite_base::typed_time;
 use rqlite_base::world::{Clock, UnixTime};
+use rqlite_store::ids::TimelineId;
 
 /// By how much the clocks of the nodes and of the object store may differ.
 pub(crate) const CLOCK_SKEW_MAX: Duration = Duration::from_secs(3600);
@@ -17,9 +18,9 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RecoveryPoint {
     /// The state at this Unix time. If several timelines cover it, one must be named.
-    Time { timeline: Option<String>, time: UnixTime },
+    Time { timeline: Option<TimelineId>, time: UnixTime },
     /// The state after this entry of a timeline.
-    Entry { timeline: String, index: u64 },
+    Entry { timeline: TimelineId, index: u64 },
 }
 
 impl FromStr for RecoveryPoint {
@@ -59,7 +60,7 @@ impl RecoveryPoint {
         let (timeline, text) = text
             .split_once('/')
             .filter(|_| time(whole).is_none())
-            .map_or((None, text), |(timeline, text)| (Some(timeline.to_string()), text));
+            .map_or((None, text), |(timeline, text)| (Some(TimelineId::from(timeline)), text));
         let timeline = match (timeline, text.parse()) {
             (Some(timeline), Ok(index)) => return Ok(Self::Entry { timeline, index }),
             (timeline, _) => timeline,

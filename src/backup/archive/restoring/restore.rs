@@ -27,6 +27,7 @@ use rqlite_db::past::DatabaseFile;
 use rqlite_objects::{self as objects, Bucket, Http, Location};
 use rqlite_store::archive::{Archived, BaseBackup};
 use rqlite_store::course::{Course, Narrowed, Steered};
+use rqlite_store::ids::TimelineId;
 use rqlite_store::load::DOWNLOAD;
 use rqlite_store::points::DatedEntry;
 use rqlite_store::replay::{self, Replay};
@@ -76,7 +77,7 @@ pub struct Restored {
     pub path: PathBuf,
     /// The same file, as SQLite has to open it. After [`Access::OnDemand`], the one at `path` may lack most pages.
     pub file: DatabaseFile,
-    pub(crate) timeline: String,
+    pub(crate) timeline: TimelineId,
     /// The last entry that it contains, and when that was proposed.
     pub index: u64,
     pub(crate) time: UnixTime,

@@ -10,6 +10,7 @@ use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{Bucket, Http, Location};
 use rqlite_store::archive::BaseBackup;
+use rqlite_store::ids::TimelineId;
 use rqlite_store::points::DatedEntry;
 
 /// The first and the last recovery point of a timeline that can be restored.
@@ -153,14 +154,19 @@ pub fn ends(ranges: &[Range]) -> Vec<&Range> {
 
 /// Describes the recovery points of `timeline` from `first` to `last`. `damage` is why there are no more. Scripts match
 /// the layout.
-pub(crate) fn describe_points(timeline: &str, first: DatedEntry, last: DatedEntry, damage: Option<&str>) -> String {
+pub(crate) fn describe_points(
+    timeline: &TimelineId,
+    first: DatedEntry,
+    last: DatedEntry,
+    damage: Option<&str>,
+) -> String {
     let point = |DatedEntry { index, time }: DatedEntry| format!("{} (entry {index})", rfc3339(Some(time)));
     let damage = damage.map_or_else(String::new, |why| format!("\n  what follows is lost: {why}"));
     format!("line {timeline} from {} to {}{damage}", point(first), point(last))
 }
 
 /// Describes a base backup that is kept without its log.
-pub(crate) fn describe_kept(timeline: &str, DatedEntry { index, time }: DatedEntry) -> String {
+pub(crate) fn describe_kept(timeline: &TimelineId, DatedEntry { index, time }: DatedEntry) -> String {
     format!("  kept: {timeline}/{index}, the state of {}", rfc3339(Some(time)))
 }
 

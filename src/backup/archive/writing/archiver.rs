@@ -76,7 +76,7 @@ pub struct LogArchive {
 /// Values for /status.
 #[derive(Clone, Default)]
 struct ArchiveStatus {
-    timeline: String,
+    timeline: TimelineId,
     directory: String,
     index: u64,
     base_index: u64,
@@ -145,7 +145,7 @@ pub struct ArchiveMemory {
 
 /// Where this leader continues the timeline.
 pub(crate) struct TimelineCursor {
-    pub timeline: String,
+    pub timeline: TimelineId,
     pub directory: String,
     /// The first entry that isn't in the archive, and when the entry before it was proposed.
     pub next: u64,
@@ -175,7 +175,7 @@ pub(crate) struct Work {
 }
 
 /// Returns the place of a timeline in the record.
-pub(crate) fn place_of(timeline: &str) -> Result<Place, RoundError> {
+pub(crate) fn place_of(timeline: &TimelineId) -> Result<Place, RoundError> {
     let id = TimelineId::parse(timeline)
         .ok_or_else(|| RoundError::Refused(format!("{timeline} isn't the name of a timeline")))?;
     Ok(Place::Timeline(id))

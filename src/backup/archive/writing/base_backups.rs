@@ -25,6 +25,7 @@ use rqlite_db::page_set::PageSet;
 use rqlite_objects::{Bucket, Location};
 use rqlite_store::Error;
 use rqlite_store::archive::{ArchiveProgress, BaseBackup, BasePages, may_be_fetched_later};
+use rqlite_store::ids::TimelineId;
 use rqlite_store::points::{DatedEntry, EntryId, TimelineEntry};
 use rqlite_store::timeline::TimelineState;
 
@@ -51,7 +52,7 @@ enum Purpose<'a> {
 
 /// The base backup that begins a timeline.
 struct FirstBase {
-    timeline: String,
+    timeline: TimelineId,
     object: String,
     base: BaseBackup,
 }
@@ -103,8 +104,8 @@ impl Archiver {
     /// state.
     async fn change_timeline(
         &self,
-        expected: &str,
-        new: String,
+        expected: &TimelineId,
+        new: TimelineId,
         archived: u64,
         saved: Option<UnixTime>,
     ) -> Result<(), RoundError> {
@@ -114,14 +115,14 @@ impl Archiver {
         } else {
             self.store.archive().archive_progress(QUORUM_TIMEOUT).await?.timeline
         };
-        if current != expected {
+        if current != *expected {
             return Err(RoundError::Early);
         }
         Ok(self.store.archive().set_archived(Some(new), archived, saved).await?)
     }
 
     /// Records that the `timeline` begins with `base`, whose name is `object`.
-    async fn record_first(&self, timeline: &str, object: &str, base: &BaseBackup) -> Result<(), RoundError> {
+    async fn record_first(&self, timeline: &TimelineId, object: &str, base: &BaseBackup) -> Result<(), RoundError> {
         let mut shares = BTreeSet::new();
         if timelines::is_paged(object) {
             let root = PagedBase::open(&self.bucket()?.into(), object).await?;
@@ -130,7 +131,7 @@ impl Archiver {
         }
         let (place, last) = (place_of(timeline)?, EntryId { term: base.term, index: base.index });
         self.recorder.update(&|record, leader| record.confirm(leader, &place, last)).await?;
-        let name = timeline.into();
+        let name = timeline.clone();
         let previous = base.previous.clone();
         self.keeper.note_timeline(OwnTimeline {
             name,
@@ -189,7 +190,7 @@ impl Archiver {
             return Err(RoundError::Early);
         }
         base.previous = previous;
-        let name = self.name_after(base.index).await.unwrap_or_else(|| format!("{:016x}", self.store.random()));
+        let name = self.name_after(base.index).await.unwrap_or_else(|| format!("{:016x}", self.store.random()).into());
         let directory = timelines::directory(&self.location, &progress.cluster_id, &name);
         self.recorder.announce(&place_of(&name)?, base.index).await?;
         let uploaded =
@@ -201,12 +202,12 @@ impl Archiver {
     /// Returns the name for a timeline whose first base backup ends with the entry at `index`. The name is a checksum
     /// of that entry. Each command has a random seed, so only a cluster with the same log up to that entry computes the
     /// same name. Returns `None` if the entry has no command, or isn't in the log.
-    async fn name_after(&self, index: u64) -> Option<String> {
+    async fn name_after(&self, index: u64) -> Option<TimelineId> {
         let last = self.store.log().entries_before(index + 1).await.ok()?.pop().filter(|entry| entry.index == index)?;
         // Only the beginning is hashed, which contains the seed, because `entries_before` truncates large commands.
         let start = last.command.as_deref()?.chunks(64).next()?;
         let digest = Sha256::new().chain_update(index.to_be_bytes()).chain_update(start).finalize();
-        Some(format!("{:016x}", u64::from_be_bytes(*digest.first_chunk()?)))
+        Some(format!("{:016x}", u64::from_be_bytes(*digest.first_chunk()?)).into())
     }
 
     /// Looks for a first base backup that an earlier attempt has completed without committing the name of its timeline.

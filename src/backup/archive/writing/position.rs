@@ -12,6 +12,7 @@ use crate::leader::round_error::RoundError;
 use crate::lineage::recorder::Change;
 use rqlite_objects::{Bucket, Error, ListedObject};
 use rqlite_store::archive::{ArchiveProgress, BaseBackup};
+use rqlite_store::ids::TimelineId;
 use rqlite_store::points::TimelineEntry;
 use rqlite_store::timeline::TimelineState;
 
@@ -111,7 +112,7 @@ impl Archiver {
     }
 
     /// Returns the position right after the newest base backup of a timeline.
-    pub(crate) fn position_after(&self, timeline: String, base_name: String, base: &BaseBackup) -> TimelineCursor {
+    pub(crate) fn position_after(&self, timeline: TimelineId, base_name: String, base: &BaseBackup) -> TimelineCursor {
         TimelineCursor {
             timeline,
             directory: timelines::directory_of(&base_name).into(),
@@ -129,7 +130,7 @@ impl Archiver {
     }
 
     /// Whether no node with another log has announced an upload to `timeline`.
-    pub(crate) async fn may_continue(&self, timeline: &str) -> Result<bool, RoundError> {
+    pub(crate) async fn may_continue(&self, timeline: &TimelineId) -> Result<bool, RoundError> {
         let view = self.recorder.refresh().await?;
         Ok(view.record.own_source(&view.leader, &place_of(timeline)?).is_ok())
     }

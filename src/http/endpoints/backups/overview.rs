@@ -16,6 +16,7 @@ use rqlite_backup::overview::{Extent, Overview, StoredBackup};
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::UnixTime;
 use rqlite_store::activity::{CountedWrite, Period};
+use rqlite_store::ids::TimelineId;
 use rqlite_store::points::DatedEntry;
 
 /// After this time, the answer comes without what only the object store knows.
@@ -85,7 +86,7 @@ async fn read_store(backups: &AutoBackups) -> (Overview, String) {
 
 fn describe_store(backups: &AutoBackups, overview: &Overview, error: &str, sees_names: bool) -> Value {
     let time = |time: UnixTime| rfc3339(Some(time));
-    let point = |timeline: &str, entry: &DatedEntry| json!({"at": format!("{timeline}/{}", entry.index), "time": time(entry.time)});
+    let point = |timeline: &TimelineId, entry: &DatedEntry| json!({"at": format!("{timeline}/{}", entry.index), "time": time(entry.time)});
     let range =
         |Extent { timeline, from, to }: &Extent| json!({"from": point(timeline, from), "to": point(timeline, to)});
     let gap = |gap: &Extent| json!({"from": time(gap.from.time), "to": time(gap.to.time)});

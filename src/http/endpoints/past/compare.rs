@@ -26,6 +26,7 @@ use rqlite_db::command::undone::{Undone, Writes};
 use rqlite_db::undo::{self, Change, Counts, KeptRow, Report, Sample, SchemaChange, TableReport};
 use rqlite_db::value;
 use rqlite_store::course::{Course, Narrowing, PartOfEntry};
+use rqlite_store::ids::TimelineId;
 use rqlite_store::time_travel::Source;
 use rqlite_store::time_travel::undo::UndoStep;
 
@@ -183,7 +184,7 @@ async fn find_writes(call: &Call, text: &str, may_be_all: bool) -> Result<FoundW
     if let Some(index) = [first.index, last.index].into_iter().find(is_missing) {
         return refuse(&format!("write: there is no entry {index} in the log"));
     }
-    let timeline = writes.timeline.as_deref().unwrap_or(&end.timeline);
+    let timeline = &writes.timeline.as_deref().map_or_else(|| end.timeline.clone(), TimelineId::from);
     let first_count = log::requests(call, timeline, first.index).await?;
     let last_count =
         if last.index == first.index { first_count } else { log::requests(call, timeline, last.index).await? };
@@ -203,9 +204,9 @@ async fn find_writes(call: &Call, text: &str, may_be_all: bool) -> Result<FoundW
             }
         }
     }
-    let timeline = writes.timeline.as_deref().unwrap_or(own_timeline(&end.timeline));
+    let timeline = writes.timeline.as_deref().map_or_else(|| own_timeline(&end.timeline), TimelineId::from);
     let moment_after = |index: u64, requests: usize, count: usize| {
-        let entry = RecoveryPoint::Entry { timeline: timeline.into(), index: index - u64::from(requests == 0) };
+        let entry = RecoveryPoint::Entry { timeline: timeline.clone(), index: index - u64::from(requests == 0) };
         let part = (1..count).contains(&requests).then_some(PartOfEntry { index, requests });
         Moment { at: time_travel::At::Point(entry), course: Course { part, ..Course::default() } }
     };

@@ -29,7 +29,7 @@ use rqlite_backup::archive::archiver::Archiver;
 use rqlite_backup::writes::ArchiveCursor;
 use rqlite_db::command::Author;
 use rqlite_store::archive::Archived;
-use rqlite_store::ids::ClusterId;
+use rqlite_store::ids::{ClusterId, TimelineId};
 use rqlite_store::writes::AppliedEnd;
 
 /// How long a request searches. It then returns what it has found, with a cursor for the next page.
@@ -75,7 +75,7 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Log>) -> Result<Re
 }
 
 /// Returns how many requests share the entry at `index`. `timeline` is empty if there is no log archive.
-pub(super) async fn requests(call: &Call, timeline: &str, index: u64) -> Result<usize, Failure> {
+pub(super) async fn requests(call: &Call, timeline: &TimelineId, index: u64) -> Result<usize, Failure> {
     let _held = call.api.memory.reserve(MEMORY_BYTES)?;
     let page = find(call, Filter::up_to(timeline, index), false).await?;
     if page.has_left_timeline {
@@ -142,8 +142,8 @@ async fn find_in_archive(
     while page.should_continue(deadline)
         && let Some(mut segment) = archive.older().await.map_err(|error| Failure::Archive(cause(error)))?
     {
-        if page.timeline != archive.timeline() {
-            (page.timeline, page.end, page.has_left_timeline) = (archive.timeline().into(), segment.end, true);
+        if page.timeline != *archive.timeline() {
+            (page.timeline, page.end, page.has_left_timeline) = (archive.timeline().clone(), segment.end, true);
         }
         // A segment can only be read from oldest to newest, but the page needs the newest writes. The queue therefore
         // keeps only the last matches that fit.

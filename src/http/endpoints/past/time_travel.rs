@@ -22,6 +22,7 @@ use rqlite_base::point_name;
 use rqlite_base::typed_time;
 use rqlite_base::world::UnixTime;
 use rqlite_store::course::Course;
+use rqlite_store::ids::TimelineId;
 use rqlite_store::query::ConsistencyLevel;
 use rqlite_store::time_travel::{DatabaseCopy, Source};
 
@@ -231,7 +232,7 @@ async fn way_further_back(call: &Call, point: &RecoveryPoint) -> Result<String, 
 /// Waits until this node has applied the entry at `index`, which is later than the node's last applied write. Refuses
 /// an index that the cluster hasn't reached yet, because the state at that index isn't determined yet. Entries of other
 /// timelines aren't checked here, but looked up in the log archive later.
-async fn ensure_applied(call: &Call, timeline: &str, index: u64, timeout: Duration) -> Result<(), Failure> {
+async fn ensure_applied(call: &Call, timeline: &TimelineId, index: u64, timeout: Duration) -> Result<(), Failure> {
     catch_up(call, timeout).await?;
     let store = call.store()?;
     let end = store.log().applied_end();

@@ -53,7 +53,7 @@ async fn open(world: &World, settings: &config::Restore, directory: &Path) -> Re
     }?;
     recovered.warnings.iter().chain(&recovered.loss).for_each(|warning| report(&format!("warning: {warning}")));
     let limits = PoolLimits { readers: 1, kept_bytes: 0, memory: memory::for_reads(world.host.memory()) };
-    let point = RestoredPoint { timeline: String::new(), index: 0, time: recovered.until };
+    let point = RestoredPoint { timeline: Default::default(), index: 0, time: recovered.until };
     let directory = TemporaryDirectory::new(world.disk.clone(), directory.into());
     Ok(DatabaseCopy::open(world, directory, &recovered.file, point, limits, Default::default())?)
 }

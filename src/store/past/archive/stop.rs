@@ -11,6 +11,7 @@ use futures::StreamExt;
 
 use super::Archive;
 use crate::Error;
+use crate::ids::TimelineId;
 use crate::past::points::EntryId;
 use rqlite_base::world::Event;
 use rqlite_db::command::writes::Write;
@@ -27,7 +28,7 @@ pub(crate) enum Stage {
     Stopping,
     /// The values, once they are set, take the place of those in the replicated state.
     Alone {
-        timeline: Option<String>,
+        timeline: Option<TimelineId>,
         archived: Option<u64>,
     },
 }
@@ -157,7 +158,7 @@ impl Archive {
     }
 
     /// Returns [`Archive::position`], given these values of the replicated state.
-    pub(super) fn position_or(&self, replicated_timeline: String, replicated_index: u64) -> (String, u64) {
+    pub(super) fn position_or(&self, replicated_timeline: TimelineId, replicated_index: u64) -> (TimelineId, u64) {
         match &*self.stage.borrow() {
             Stage::Alone { timeline, archived } => {
                 (timeline.clone().unwrap_or(replicated_timeline), archived.unwrap_or(replicated_index))
@@ -166,7 +167,7 @@ impl Archive {
         }
     }
 
-    pub(super) fn note_position(&self, new_timeline: Option<String>, index: u64) {
+    pub(super) fn note_position(&self, new_timeline: Option<TimelineId>, index: u64) {
         self.stage.send_if_modified(|stage| {
             if let Stage::Alone { timeline, archived } = stage {
                 *timeline = new_timeline.or(timeline.take());

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use super::{DatabaseCopy, RestoredPoint, TimeTravel};
 use crate::Error;
+use crate::ids::TimelineId;
 use crate::past::archive::BaseBackup;
 use crate::past::course::Course;
 use crate::past::replay::Replay;
@@ -63,7 +64,7 @@ impl TimeTravel {
     /// the moment.
     pub async fn restore_recent(
         &self,
-        timeline: &str,
+        timeline: &TimelineId,
         mut index: u64,
         course: &Course,
     ) -> Result<Option<DatabaseCopy>, Error> {
@@ -100,7 +101,7 @@ impl TimeTravel {
         }
         let (file, narrowed) = replay.finish().await?;
         let copy =
-            self.open_copy(directory, &file, RestoredPoint { timeline: timeline.into(), index, time: Some(time) })?;
+            self.open_copy(directory, &file, RestoredPoint { timeline: timeline.clone(), index, time: Some(time) })?;
         Ok(Some(DatabaseCopy { narrowed, ..copy }))
     }
 

@@ -21,6 +21,7 @@ use rqlite_db::command::selection::Selection;
 use rqlite_db::command::writes::{self, Origin, Write, Written};
 use rqlite_db::command::{self, Author, Outline, Parameter};
 use rqlite_store::archive::Archived;
+use rqlite_store::ids::TimelineId;
 use rqlite_store::writes::Outcome;
 
 /// Default and maximum number of writes on a page.
@@ -79,7 +80,7 @@ pub(crate) struct Filter {
 #[derive(Clone, Debug, PartialEq)]
 struct Continuation {
     /// May be empty.
-    timeline: String,
+    timeline: TimelineId,
     /// The list continues with the entries before this index.
     end: u64,
 }
@@ -144,8 +145,8 @@ impl Filter {
     }
 
     /// Returns the filter for the last write up to the entry at `index`.
-    pub(crate) fn up_to(timeline: &str, index: u64) -> Self {
-        Self { limit: 1, next: Some(Continuation { timeline: timeline.into(), end: index + 1 }), ..Self::default() }
+    pub(crate) fn up_to(timeline: &TimelineId, index: u64) -> Self {
+        Self { limit: 1, next: Some(Continuation { timeline: timeline.clone(), end: index + 1 }), ..Self::default() }
     }
 
     /// Whether an undo or a load matches the filters for text and table. The log doesn't have the full SQL of these
@@ -202,12 +203,12 @@ pub(crate) struct Page {
     sees_values: bool,
     /// The search continues with the entries of this timeline before `end`. The timeline is empty if there is no log
     /// archive.
-    pub timeline: String,
+    pub timeline: TimelineId,
     pub end: u64,
     /// Whether the search has gone on in an earlier timeline than it began in.
     pub has_left_timeline: bool,
     /// The timeline that the cluster writes.
-    own: String,
+    own: TimelineId,
     /// The first recovery point in the node's recent past, if it has one.
     pub recent_from: Option<u64>,
     writes: Vec<Value>,
@@ -235,13 +236,13 @@ impl Page {
     pub(crate) fn new(
         mut filter: Filter,
         sees_values: bool,
-        (timeline, end): (&str, u64),
+        (timeline, end): (&TimelineId, u64),
         time: Option<UnixTime>,
     ) -> Self {
         let since = if filter.next.is_none() { time } else { None };
-        let own = timeline.into();
+        let own = timeline.clone();
         let Continuation { timeline, end } =
-            filter.next.take().unwrap_or_else(|| Continuation { timeline: timeline.into(), end });
+            filter.next.take().unwrap_or_else(|| Continuation { timeline: timeline.clone(), end });
         let writes = Vec::new();
         let bytes = 0;
         let progress = Progress::Searching;

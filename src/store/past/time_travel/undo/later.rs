@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 
 use super::{Undo, UndoStep};
 use crate::Error;
+use crate::ids::TimelineId;
 use crate::past::archive::Archived;
 use crate::past::course::{Course, Watch};
 use crate::past::time_travel::RECENT;
@@ -26,7 +27,7 @@ const INDEX_BITS: u32 = 44;
 #[derive(Clone, Debug, PartialEq)]
 pub struct NextEntry {
     /// `None`: the cluster's own log.
-    pub timeline: Option<String>,
+    pub timeline: Option<TimelineId>,
     pub index: u64,
 }
 
@@ -68,7 +69,7 @@ impl Undo {
         // If only some writes of a range are undone, the others in that range are later writes too.
         let is_narrowed = step.before.narrowed.is_some();
         let next = NextEntry {
-            timeline: writes.and_then(|writes| writes.timeline.clone()),
+            timeline: writes.and_then(|writes| writes.timeline.as_deref().map(TimelineId::from)),
             index: writes.map_or(0, |writes| if is_narrowed { writes.first.index } else { writes.last.index + 1 }),
         };
         LaterWrites { file: Arc::new(self.core.temporaries.file("upload")), next, replays: 0 }
@@ -86,7 +87,11 @@ impl Undo {
     ) -> Result<bool, undo::Error> {
         while !later.has_reached(last) {
             let next = later.next.clone();
-            let own = step.undone.as_ref().map(|undone| &undone.writes).filter(|own| own.timeline == next.timeline);
+            let own = step
+                .undone
+                .as_ref()
+                .map(|undone| &undone.writes)
+                .filter(|own| own.timeline.as_deref() == next.timeline.as_deref());
             let watcher = Noting {
                 lane: lane.clone(),
                 last_own: own.map_or(0, |own| own.last.index),
@@ -116,7 +121,7 @@ impl Undo {
         let mut why = format!("this node no longer has entry {}", next.index);
         if next.timeline.is_none() {
             let course = Course { watch: Some(watch.clone()), ..Course::default() };
-            match self.time_travel.restore_recent(RECENT, last, &course).await {
+            match self.time_travel.restore_recent(&RECENT.into(), last, &course).await {
                 Ok(Some(copy)) => return Ok(NextEntry::after(None, copy.point.index, last)),
                 Ok(None) => {}
                 Err(error) => why = error.to_string(),
@@ -128,7 +133,7 @@ impl Undo {
 
 impl NextEntry {
     /// Returns where to go on after a watched replay that has `reached` an entry, on its way to the entry `end`.
-    pub fn after(timeline: Option<String>, reached: u64, end: u64) -> Self {
+    pub fn after(timeline: Option<TimelineId>, reached: u64, end: u64) -> Self {
         let has_met_load = reached < end;
         Self { timeline, index: reached + 1 + u64::from(has_met_load) }
     }
