@@ -21,7 +21,7 @@ use crate::archive::timelines::{self, Timeline};
 use crate::archive::view;
 use crate::lineage::record;
 use rqlite_objects::{Bucket, Labels};
-use rqlite_store::ids::{ClusterId, TimelineId};
+use rqlite_store::ids::{ClusterId, ProcessId, TimelineId};
 pub(crate) use standing::Standing;
 
 /// See the module documentation.
@@ -65,7 +65,8 @@ pub(crate) struct TimelineRecord {
     pub is_managed: bool,
     /// A process that has written to the timeline. Empty if only earlier releases have written to it, which
     /// don't know about shared pages.
-    pub writer: String,
+    #[serde(deserialize_with = "rqlite_store::ids::unchecked")]
+    pub writer: ProcessId,
     /// The timeline contains at least the change with this index. If its objects end earlier, some have been lost.
     pub reached: u64,
     /// The first entry of the segment with which a replay from the newest base backup begins, or 0.

@@ -157,7 +157,8 @@ impl ClusterService {
         }
         let proto::Join { id, raft_addr, http_addr, voter, fingerprint, is_empty, instance, run } = join;
         let votes_later = self.store.consistency().awaits_backup();
-        let joiner = Joiner { id, raft_addr, http_addr, voter, votes_later, fingerprint, is_empty, instance, run };
+        let joiner =
+            Joiner { id, raft_addr, http_addr, voter, votes_later, fingerprint, is_empty, instance, run: run.into() };
         let joined = self.store.members().join(&joiner, MEMBERSHIP_TIMEOUT).await;
         let Joiner { id, raft_addr, .. } = &joiner;
         match &joined {

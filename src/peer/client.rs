@@ -10,6 +10,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::ids::ProcessId;
 use super::{Connection, Error, Hello, Identity, Peers, Purpose, greeting, identity};
 use rqlite_base::world::Net;
 
@@ -149,10 +150,10 @@ impl Client {
 
     /// Whether the process at `address` belongs to this cluster, has the node id `id`, and is a different process from
     /// `run`.
-    pub async fn is_in_use(&self, id: &str, run: &str, address: &str) -> bool {
+    pub async fn is_in_use(&self, id: &str, run: &ProcessId, address: &str) -> bool {
         let ours = self.shared.identity.hello();
         let is_duplicate = |theirs: Hello| {
-            theirs.node_id == id && theirs.run != run && identity::check_cluster(&ours, &theirs).is_ok()
+            theirs.node_id == id && theirs.run != *run && identity::check_cluster(&ours, &theirs).is_ok()
         };
         self.probe(address).await.is_some_and(is_duplicate)
     }
@@ -174,7 +175,7 @@ impl Client {
         let client = self.clone();
         let theirs = theirs.clone();
         let asked = rqlite_base::world::spawn(async move {
-            if client.is_in_use(&theirs.node_id, &theirs.run, &address).await {
+            if client.is_in_use(&theirs.node_id, &theirs.run.as_str().into(), &address).await {
                 return Err(InUseAt(address));
             }
             client.shared.peers.record(&theirs);

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::Error;
-use super::ids::ClusterId;
+use super::ids::{ClusterId, ProcessId};
 use super::proto::Hello;
 use rqlite_base::format_version::{self, LATEST, OLDEST};
 
@@ -71,6 +71,11 @@ impl Identity {
     /// Returns the fingerprint of this node's SQLite and its options.
     pub fn fingerprint(&self) -> &str {
         &self.node.fingerprint
+    }
+
+    /// Returns the id of this process.
+    pub fn process(&self) -> ProcessId {
+        self.node.run.as_str().into()
     }
 
     /// Whether `hello` is from another process that uses this node's id. The run ids are compared because a process may

@@ -104,6 +104,11 @@ id! {
     ClusterId
 }
 
+id! {
+    /// Drawn by each process when it starts. A hello has it as its `run`.
+    ProcessId
+}
+
 /// Decodes any text as an id. This is for `deserialize_with`, on a field that may be empty or is checked elsewhere.
 pub fn unchecked<'de, D: serde::Deserializer<'de>, Id: From<String>>(deserializer: D) -> Result<Id, D::Error> {
     String::deserialize(deserializer).map(Id::from)

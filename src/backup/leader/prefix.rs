@@ -294,7 +294,7 @@ impl Prefix {
         releases: bool,
     ) -> Result<Option<String>, Error> {
         let name = self.settings.location.name();
-        let nonce = format!("{}{:016x}", self.store.members().identity().hello().run, self.world.entropy.next_u64());
+        let nonce = format!("{}{:016x}", self.store.members().identity().process(), self.world.entropy.next_u64());
         // The ETag of an object depends only on its body, so the body contains the nonce too.
         let text = format!(
             "Cluster {cluster} makes backups to {name}. It rewrites this heartbeat periodically, so that no other cluster takes \

@@ -149,7 +149,7 @@ impl World {
 
     fn leader(&self, record: &Record, n: usize) -> Leader {
         let descent = &self.clusters[n].descent;
-        record.leader(descent, &format!("{n} {}", descent.applied.term))
+        record.leader(descent, &format!("{n} {}", descent.applied.term).into())
     }
 
     fn steps(&self) -> Vec<Step> {

@@ -7,7 +7,7 @@ use super::history::{History, Run, Writes};
 use super::record::{Found, Place, Record, Source, Status};
 use super::rule::Role;
 use rqlite_store::archive::{self, Descent, UNNAMED};
-use rqlite_store::ids::{ClusterId, RunId};
+use rqlite_store::ids::{ClusterId, ProcessId, RunId};
 use rqlite_store::origin::Origin;
 use rqlite_store::points::EntryId;
 
@@ -27,7 +27,7 @@ pub(crate) struct Leader {
     /// What its database has now.
     pub writes: Writes,
     pub role: Role,
-    process: String,
+    process: ProcessId,
 }
 
 /// Another node has continued the source, from a copy of this node's disk or from its original.
@@ -36,7 +36,7 @@ pub(crate) struct Forked;
 
 impl Record {
     /// Describes the `process` whose database has this `descent`.
-    pub(crate) fn leader(&self, descent: &Descent, process: &str) -> Leader {
+    pub(crate) fn leader(&self, descent: &Descent, process: &ProcessId) -> Leader {
         let Descent { cluster, origin, applied, .. } = descent.clone();
         let mut history = History { inherited: self.inherited(&origin), ..History::unknown(RunId::from(&cluster)) };
         if let Some(runs) = &descent.runs {
@@ -65,7 +65,7 @@ impl Record {
         wanted.extend(reach.iter().rev().take(INHERITED_MAX).chain(&*last).map(|mark| mark.run.clone()));
         reach.retain(|mark| wanted.contains(&mark.run));
         let writes = history.at(applied);
-        Leader { role: self.role(&cluster, &writes), cluster, origin, history, writes, process: process.into() }
+        Leader { role: self.role(&cluster, &writes), cluster, origin, history, writes, process: process.clone() }
     }
 
     /// Returns the position of the source that `leader` continues in `place`, or `None` if it begins one.
@@ -262,7 +262,7 @@ mod tests {
         let cluster = ClusterId::parse("c").unwrap();
         record.leader(
             &Descent { cluster, origin: Origin::default(), runs, applied, backup_location: String::new() },
-            process,
+            &process.into(),
         )
     }
 

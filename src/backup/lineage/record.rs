@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::history::{History, Writes};
-use rqlite_store::ids::{ClusterId, RunId, TimelineId};
+use rqlite_store::ids::{ClusterId, ProcessId, RunId, TimelineId};
 use rqlite_store::origin::Origin;
 use rqlite_store::points::{EntryId, Mark};
 
@@ -38,7 +38,8 @@ pub(crate) struct Source {
     pub status: Status,
     pub history: History,
     /// The process that has recorded the history.
-    pub writer: String,
+    #[serde(deserialize_with = "rqlite_store::ids::unchecked")]
+    pub writer: ProcessId,
     /// A change that the object store has had. If the objects end before it, some are lost.
     pub reached: Option<EntryId>,
     /// What the names of the newest full backup and of the next one begin with: the digits of a time, or nothing.
@@ -95,7 +96,7 @@ impl Source {
             cluster,
             place,
             status: Status::Open,
-            writer: String::new(),
+            writer: ProcessId::default(),
             reached: None,
             backups: Vec::new(),
             chosen: None,

@@ -138,7 +138,7 @@ impl Recorder {
         let descent = self.store.archive().descent().await.ok_or(RoundError::Early)?;
         let known = &self.cache.lock().await.record;
         let (seen, is_due) = evidence.take_up(&descent, known, &self.settings, self.is_restore_source);
-        Ok(is_due || known.differs_for_others(&seen, &self.store.members().identity().hello().run))
+        Ok(is_due || known.differs_for_others(&seen, &self.store.members().identity().process()))
     }
 
     /// Looks for a new backup of rqlite, or of somebody else who doesn't write the record. That takes one request.
@@ -249,7 +249,7 @@ impl Recorder {
         if Some(self.store.leadership().term()) != term {
             return Err(Error::Changed.into());
         }
-        let process = self.store.members().identity().hello().run;
+        let process = self.store.members().identity().process();
         let mut record = cache.record.clone();
         let leader = record.leader(&descent, &process);
         if archive.is_alone() && record.has_later_leader(&leader) {

@@ -69,7 +69,10 @@ mod tests {
         let runs = Some(vec![Run { id: cluster.len() as u64, term: 1, first: 2, written: index, end: index }]);
         let cluster = ClusterId::parse(cluster).unwrap();
         let origin = Origin::default();
-        record.leader(&Descent { cluster, origin, runs, applied: at(index), backup_location: String::new() }, "process")
+        record.leader(
+            &Descent { cluster, origin, runs, applied: at(index), backup_location: String::new() },
+            &"process".into(),
+        )
     }
 
     /// Returns the cluster and its writes.

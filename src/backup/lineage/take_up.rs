@@ -7,12 +7,13 @@ use crate::access::identity;
 use crate::config;
 use crate::recovery::full_backup;
 use rqlite_store::archive::Descent;
+use rqlite_store::ids::ProcessId;
 
 impl Record {
     /// Whether `seen` differs from this record in anything but the progress of the sources that `process` writes.
-    pub(super) fn differs_for_others(&self, seen: &Self, process: &str) -> bool {
+    pub(super) fn differs_for_others(&self, seen: &Self, process: &ProcessId) -> bool {
         let is_of_other = |source: &&Source| {
-            self.position(&source.cluster, &source.place).is_none_or(|at| self.sources[at].writer != process)
+            self.position(&source.cluster, &source.place).is_none_or(|at| self.sources[at].writer != *process)
         };
         seen.number > self.number || seen.sources.iter().filter(is_of_other).ne(self.sources.iter().filter(is_of_other))
     }
@@ -29,7 +30,7 @@ impl Evidence {
         is_restore_source: bool,
     ) -> (Record, bool) {
         let cluster = &descent.cluster;
-        let leader = self.record.leader(descent, "");
+        let leader = self.record.leader(descent, &ProcessId::default());
         let mut record = self.record.clone();
         // The first cluster in rqlite's place takes over from it, unless it was to start from its backup. In that case
         // its origin says whether it has that backup.
@@ -118,7 +119,7 @@ mod tests {
             (record(5, &[("a", "lost", 3), ("b", "own", 8), ("c", "", 1)]), true),
             (record(6, &[("a", "lost", 3), ("b", "own", 8)]), true),
         ] {
-            assert_eq!(known.differs_for_others(&seen, "own"), differs, "{seen:?}");
+            assert_eq!(known.differs_for_others(&seen, &"own".into()), differs, "{seen:?}");
         }
     }
 }

@@ -25,7 +25,7 @@ use crate::lineage::rule::Role;
 use rqlite_base::world::World;
 use rqlite_objects::{Bucket, Condition, Error, Http};
 use rqlite_store::Store;
-use rqlite_store::ids::{ClusterId, TimelineId};
+use rqlite_store::ids::{ClusterId, ProcessId, TimelineId};
 use rqlite_store::points::TimelineEntry;
 use rqlite_store::timeline::TimelineState;
 
@@ -104,10 +104,10 @@ struct Source {
 impl OwnTimeline {
     /// Writes these facts into the manifest's entry for the timeline. `writer` names this process, which encrypts to
     /// these keys.
-    fn state(&self, recorded: &mut TimelineRecord, writer: &str, encrypt_to: Vec<String>) {
+    fn state(&self, recorded: &mut TimelineRecord, writer: &ProcessId, encrypt_to: Vec<String>) {
         recorded.timeline.clone_from(&self.name);
         if recorded.writer.is_empty() {
-            recorded.writer = writer.into();
+            recorded.writer = writer.clone();
         }
         recorded.is_managed |= self.from == 0;
         recorded.shares.extend(self.shares.iter().cloned());
@@ -436,7 +436,7 @@ impl Keeper {
             recorded.is_managed |= recorded.timeline.is_empty() && timeline.is_none();
         }
         if let Some(timeline) = timeline {
-            timeline.state(recorded, &self.store.members().identity().hello().run, self.settings.location.encrypt_to());
+            timeline.state(recorded, &self.store.members().identity().process(), self.settings.location.encrypt_to());
         }
         if let Some(backup) = &facts.backup {
             manifest.record_backup(cluster, backup);
@@ -469,9 +469,9 @@ mod tests {
     #[test]
     fn a_late_update_of_an_earlier_leader_takes_nothing_back() {
         let mut recorded = TimelineRecord::default();
-        own(11, 20).state(&mut recorded, "later", Vec::new());
+        own(11, 20).state(&mut recorded, &"later".into(), Vec::new());
         assert!(!recorded.is_managed, "only a timeline that is recorded from its beginning may be removed");
-        own(0, 10).state(&mut recorded, "earlier", Vec::new());
+        own(0, 10).state(&mut recorded, &"earlier".into(), Vec::new());
         assert_eq!((recorded.reached, recorded.segment, recorded.roots.len(), recorded.is_managed), (20, 20, 2, true));
     }
 
@@ -479,7 +479,7 @@ mod tests {
     fn leaders_with_different_keys_begin_a_period_at_each_turn() {
         let mut recorded = TimelineRecord::default();
         for (from, reached, key) in [(0, 10, "a"), (0, 12, "a"), (15, 20, "b"), (0, 12, "a")] {
-            own(from, reached).state(&mut recorded, "writer", vec![key.into()]);
+            own(from, reached).state(&mut recorded, &"writer".into(), vec![key.into()]);
         }
         let periods = recorded.keys.iter().map(|period| (period.from, &*period.encrypt_to[0]));
         assert_eq!(Vec::from_iter(periods), [(0, "a"), (15, "b"), (21, "a")]);

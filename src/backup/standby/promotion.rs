@@ -20,7 +20,7 @@ use crate::recovery::newest::Newest;
 use crate::recovery::restore_error::RestoreError;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{Event, spawn};
-use rqlite_store::ids::{ClusterId, TimelineId};
+use rqlite_store::ids::{ClusterId, ProcessId, TimelineId};
 use rqlite_store::origin::Origin;
 use rqlite_store::points::TimelineEntry;
 
@@ -138,7 +138,7 @@ impl Standby {
         if position.index() < position.shown.index {
             doubts.raise(format!("it has shown log entry {}, but has lost it in a restart", position.shown.index))?;
         }
-        let own = record.leader(&position.descent, "");
+        let own = record.leader(&position.descent, &ProcessId::default());
         let others = record.beyond(&own.writes);
         let passed_over = BTreeSet::from_iter(others.iter().map(|source| source.cluster.clone()).chain([own.cluster]));
         for source in ends(others) {

@@ -4,7 +4,7 @@ use std::cmp::min_by_key;
 
 use crate::lineage::history::Writes;
 use crate::lineage::record::{Record, Source, Status};
-use rqlite_store::ids::{RunId, TimelineId};
+use rqlite_store::ids::{ProcessId, RunId, TimelineId};
 use rqlite_store::points::{EntryId, Mark};
 use rqlite_store::standby::Position;
 
@@ -59,6 +59,6 @@ pub(super) fn first_readable(record: &Record, timeline: &TimelineId, base: Entry
 fn shown(record: &Record, position: &Position) -> Writes {
     match record.source_of(&position.timeline) {
         Some(source) => source.history.at(position.shown),
-        None => record.leader(&position.descent, "").history.at(position.shown),
+        None => record.leader(&position.descent, &ProcessId::default()).history.at(position.shown),
     }
 }

@@ -202,7 +202,7 @@ async fn recover(
 async fn check_is_no_copy(client: &peer::Client, options: &Options, membership: &Membership) -> Result<(), Error> {
     let Some(known) = membership.get_node(&options.node_id.as_str().into()) else { return Ok(()) };
     let has_moved = known.raft_addr != options.node.raft_addr;
-    if has_moved && client.is_in_use(&options.node_id, &client.identity().hello().run, &known.raft_addr).await {
+    if has_moved && client.is_in_use(&options.node_id, &client.identity().process(), &known.raft_addr).await {
         return Err(Error::InUse { id: options.node_id.clone(), address: known.raft_addr.clone() });
     }
     Ok(())

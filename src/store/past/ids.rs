@@ -1,6 +1,6 @@
-//! The ids of clusters, timelines and runs. Each kind has a type of its own: see [`rqlite_peer::id`].
+//! The ids of clusters, timelines, runs and processes. Each kind has a type of its own: see [`rqlite_peer::id`].
 
-pub use rqlite_peer::ids::{ClusterId, InvalidId, unchecked};
+pub use rqlite_peer::ids::{ClusterId, InvalidId, ProcessId, unchecked};
 pub use rqlite_raft::ids::TimelineId;
 
 rqlite_peer::id! {

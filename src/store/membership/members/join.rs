@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::change::{add, is_other};
 use super::{Error, Member, Members, POLL_INTERVAL, pause_before, run_to_completion};
+use crate::ids::ProcessId;
 use rqlite_base::format_version;
 use rqlite_base::world::Event;
 use rqlite_raft::types::{Node, NodeId};
@@ -31,7 +32,7 @@ pub struct Joiner {
     pub is_empty: bool,
     /// Random names of the node's data directory (`instance`) and of its process (`run`).
     pub instance: String,
-    pub run: String,
+    pub run: ProcessId,
 }
 
 /// Outcome of a join.
