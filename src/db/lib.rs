@@ -4,6 +4,7 @@
 mod binding;
 pub mod changes;
 pub mod command;
+pub mod comparison;
 mod copies;
 mod files;
 mod integrity;
@@ -13,7 +14,6 @@ mod semantics;
 #[cfg(test)]
 mod testing;
 mod transactions;
-pub mod undo;
 mod writes;
 
 // The groups only order the files. Other crates name a module without its group.
@@ -24,6 +24,7 @@ pub use integrity::{check, checksums, damage, digest};
 pub use reads::{current, query, read_memory, read_snapshot, readers};
 pub use semantics::{added_functions, authorizer, budget, entry, fingerprint, growth, pragmas, rules};
 pub use transactions::{ledger, outcome, overlay, rowids, scratch, session, table_set, transaction};
-pub use writes::{capture, execute, load_text, rqlite, stream_settings, vacuum};
+pub use writes::{capture, execute, load_text, rqlite, stream_settings, undo, vacuum};
 
 pub use binding::sql_error::SqlError;
+pub use writes::writer::Writer;

@@ -10,5 +10,6 @@ pub mod rqlite;
 pub(crate) mod shared;
 pub(crate) mod stream;
 pub mod stream_settings;
+pub mod undo;
 pub mod vacuum;
 pub(crate) mod writer;

@@ -35,3 +35,4 @@ pub use rqlite_raft as raft;
 pub use rqlite_shell as shell;
 pub use rqlite_store as store;
 pub use rqlite_takeover as takeover;
+pub use rqlite_undo as undo;

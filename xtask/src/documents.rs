@@ -92,7 +92,7 @@ fn every_reference_leads_somewhere() {
     assert!(texts.len() > 300);
 }
 
-/// Returns what `line` has in backticks and is a source file (`log.rs`), a module (`src/db/undo`) or a script of CI.
+/// Returns what `line` has in backticks and is a source file (`log.rs`), a module (`src/undo`) or a script of CI.
 fn cited_sources(line: &str) -> Vec<&str> {
     let is_file = |cited: &str| {
         match Path::new(cited).extension().and_then(|ending| ending.to_str()) {

@@ -27,7 +27,7 @@ const ONLY_FOR: [(&str, &[&str]); 6] = [
 const NEVER: [(&[&str], &[&str]); 4] = [
     (&["raft", "store", "cluster", "backup", "http"], &["sqlite", "rusqlite"]),
     (&["auth", "net", "objects", "otlp", "peer"], &["db", "store", "http"]),
-    (&["db", "raft"], &["import"]),
+    (&["db", "raft"], &["import", "undo"]),
     (&["shell"], &["peer", "store", "cluster", "backup", "config", "http"]),
 ];
 

@@ -56,7 +56,8 @@ const LIMITS: &[(i32, i32)] = &[
 /// A connection and its prepared statements. The statements are dropped before the connection.
 pub struct Connection {
     pub(crate) statements: StatementCache,
-    pub(crate) raw: rusqlite::Connection,
+    /// Public for the crate `undo`, which runs its own SQL on connections of its own.
+    pub raw: rusqlite::Connection,
     pub(crate) authorizer: Arc<Authorizer>,
     pub(crate) budget: Arc<Budget>,
     /// The part of `sqlite3_total_changes64` that `total_changes()` leaves out, such as earlier requests.
@@ -168,17 +169,17 @@ impl Connection {
     }
 
     /// Runs statements of our own without asking the authorizer.
-    pub(crate) fn run(&self, sql: &str) -> Result<(), SqlError> {
+    pub fn run(&self, sql: &str) -> Result<(), SqlError> {
         Ok(self.authorizer.internally(|| self.raw.execute_batch(sql))?)
     }
 
     /// Runs a query of our own without asking the authorizer. Returns its only value.
-    pub(crate) fn value<T: FromSql>(&self, sql: &str) -> Result<T, SqlError> {
+    pub fn value<T: FromSql>(&self, sql: &str) -> Result<T, SqlError> {
         Ok(self.authorizer.internally(|| self.raw.query_row(sql, [], |row| row.get(0)))?)
     }
 
     /// Runs a pragma of our own without asking the authorizer. Returns its value, if that is a number.
-    pub(crate) fn pragma(&self, pragma: &str) -> Result<Option<i64>, SqlError> {
+    pub fn pragma(&self, pragma: &str) -> Result<Option<i64>, SqlError> {
         self.authorizer.internally(|| {
             let mut statement = self.raw.prepare(&format!("PRAGMA {pragma}"))?;
             let mut rows = statement.raw_query();
@@ -208,7 +209,7 @@ impl Connection {
     }
 
     /// Whether foreign keys are enforced.
-    pub(crate) fn foreign_keys(&self) -> bool {
+    pub fn foreign_keys(&self) -> bool {
         self.pragmas().foreign_keys
     }
 
@@ -220,7 +221,7 @@ impl Connection {
     /// Whether SQLite is in defensive mode, in which it refuses statements that could damage the database. Without this
     /// mode, a client could write to the shadow tables in which a virtual table keeps its data, such as the index of a
     /// full-text search.
-    pub(crate) fn is_defensive(&self) -> Result<bool, SqlError> {
+    pub fn is_defensive(&self) -> Result<bool, SqlError> {
         Ok(self.raw.db_config(DbConfig::SQLITE_DBCONFIG_DEFENSIVE)?)
     }
 
@@ -343,7 +344,7 @@ impl Connection {
     }
 
     /// Returns a handle with which another thread can interrupt the connection's statement.
-    pub(crate) fn interrupt_handle(&self) -> rusqlite::InterruptHandle {
+    pub fn interrupt_handle(&self) -> rusqlite::InterruptHandle {
         self.raw.get_interrupt_handle()
     }
 

@@ -72,7 +72,7 @@ impl SqlError {
     }
 
     /// Returns the primary error code, without the extension.
-    pub(crate) fn primary(&self) -> i32 {
+    pub fn primary(&self) -> i32 {
         self.code & 0xff
     }
 

@@ -8,7 +8,7 @@ use crate::SqlError;
 use crate::reads::read_memory::Refusal;
 
 /// The three names under which SQL can refer to the rowid. A column with one of these names hides that name.
-pub(crate) const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
+pub const ROWID_NAMES: [&str; 3] = ["rowid", "_rowid_", "oid"];
 
 /// A value that outlives its row. Text is stored as bytes, because SQLite doesn't check that it is UTF-8.
 #[derive(Clone, Debug, PartialEq)]

@@ -43,7 +43,7 @@ impl<'a> MainFile<'a> {
     }
 
     /// Returns the file of the database `name`, which `connection` must have.
-    pub(crate) fn attached(connection: &'a Connection, name: &str) -> Self {
+    pub fn attached(connection: &'a Connection, name: &str) -> Self {
         Self::named(&connection.raw, name)
     }
 

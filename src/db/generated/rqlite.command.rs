@@ -256,10 +256,10 @@ pub struct Rowids {
 pub struct Undo {
     #[prost(message, optional, tag = "1")]
     pub outline: ::core::option::Option<Outline>,
-    /// A SQLite file (`src/db/undo/plan.rs`).
+    /// A SQLite file (`src/undo/plan.rs`).
     #[prost(bytes = "bytes", tag = "2")]
     pub plan: ::prost::bytes::Bytes,
-    /// Brings the plan up to date (`src/db/undo/late.rs`). From format version 8 on.
+    /// Brings the plan up to date (`src/undo/late.rs`). From format version 8 on.
     #[prost(bytes = "bytes", tag = "3")]
     pub settlement: ::prost::bytes::Bytes,
 }

@@ -42,7 +42,7 @@ impl DatabaseFile {
 
     /// Creates a second layer over the same image. Nothing may have been written to this layer, because its own pages
     /// aren't copied.
-    pub(crate) fn fork(&self, disk: &dyn Disk, path: PathBuf) -> io::Result<Self> {
+    pub fn fork(&self, disk: &dyn Disk, path: PathBuf) -> io::Result<Self> {
         assert!(self.own_pages().is_some_and(|pages| pages.is_empty()), "only the pages of its image are forked");
         Self::over(self.layer.as_ref().expect("it has an image").image.clone(), disk, path)
     }
@@ -81,7 +81,7 @@ impl DatabaseFile {
     }
 
     /// Returns the pages that may differ from those of the node's main file now, if they are known.
-    pub(crate) fn changed_since(&self) -> Option<PageSet> {
+    pub fn changed_since(&self) -> Option<PageSet> {
         let mut pages = self.layer.as_ref()?.image.changed_since()?;
         pages.extend(self.own_pages()?.iter());
         Some(pages)
@@ -93,13 +93,13 @@ impl DatabaseFile {
     }
 
     /// Whether both are layers over the same pages.
-    pub(crate) fn shares_image(&self, other: &Self) -> bool {
+    pub fn shares_image(&self, other: &Self) -> bool {
         let name = |file: &Self| file.layer.as_ref()?.image.name();
         name(self).is_some_and(|own| Some(own) == name(other))
     }
 
     /// Returns the number of pages that the layer's image has.
-    pub(crate) fn image_pages(&self) -> Option<u32> {
+    pub fn image_pages(&self) -> Option<u32> {
         Some(self.layer.as_ref()?.image.page_count())
     }
 }

@@ -135,7 +135,7 @@ pub(crate) enum Scope {
 
 impl Writer {
     /// Wraps a connection that was opened as a writer.
-    pub(crate) fn new(connection: Connection) -> Self {
+    pub fn new(connection: Connection) -> Self {
         Self {
             connection,
             counters: Counters::default(),

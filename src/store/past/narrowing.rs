@@ -22,7 +22,7 @@ use rqlite_db::command::selection::{Selection, UnknownAuthors};
 use rqlite_db::command::undone::RequestPosition;
 use rqlite_db::past::{DatabaseFile, Versions};
 use rqlite_db::table_set::TableSet;
-use rqlite_db::undo::{self, Change, Deletions, Report, StateFiles, States, StopGuard};
+use rqlite_undo::{self as undo, Change, Deletions, Report, StateFiles, States, StopGuard};
 
 /// Each scratch file of an undo may use one part in this many of the free disk space.
 pub(super) const SCRATCH_PART: u64 = 6;

@@ -28,7 +28,7 @@ use rqlite_db::query::QueryOptions;
 use rqlite_db::read_memory::Limits;
 use rqlite_db::readers::{PoolLimits, Readers};
 use rqlite_db::temporary::TemporaryDirectory;
-use rqlite_db::undo::Report;
+use rqlite_undo::Report;
 
 /// A copy allows `READERS` concurrent reads, which may use one part in `MEMORY_PART` of the node's memory for reads.
 const READERS: usize = 4;

@@ -23,12 +23,12 @@ use rqlite_base::phrases::BESIDE_ADVICE;
 use rqlite_base::world::disk::is_full;
 use rqlite_db::command::selection::Selection;
 use rqlite_db::command::undone::{Undone, Writes};
-use rqlite_db::undo::{self, Change, Counts, KeptRow, Report, Sample, SchemaChange, TableReport};
 use rqlite_db::value;
 use rqlite_store::course::{Course, Narrowing, PartOfEntry};
 use rqlite_store::ids::TimelineId;
 use rqlite_store::time_travel::Source;
 use rqlite_store::time_travel::undo::UndoStep;
+use rqlite_undo::{self as undo, Change, Counts, KeptRow, Report, Sample, SchemaChange, TableReport};
 
 pub(crate) const NO_BODY: &str = "this endpoint takes no body; its parameters belong in the URL";
 

@@ -15,9 +15,9 @@ use crate::requests::receive;
 use crate::responses::response;
 use rqlite_backup::archive::archiver::has_begun;
 use rqlite_base::phrases::COMPARE_ADVICE;
-use rqlite_db::undo::{self, Report};
 use rqlite_store::time_travel::RECENT;
 use rqlite_store::time_travel::undo::{ENTRY_BYTES_MAX, Rule, UndoResult};
+use rqlite_undo::{self as undo, Report};
 
 /// Memory that an undo plan takes until it is applied, as a multiple of the plan's size.
 const MEMORY_FACTOR: usize = 3;

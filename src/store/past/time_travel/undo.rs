@@ -37,8 +37,8 @@ use rqlite_db::execute::Executed;
 use rqlite_db::past::DatabaseFile;
 use rqlite_db::pin::Pins;
 use rqlite_db::temporary::TemporaryFile;
-use rqlite_db::undo::{self, Report};
 use rqlite_raft::machine::Response;
+use rqlite_undo::{self as undo, Report};
 
 /// Maximum size of a plan and its settlement in one entry, in bytes.
 pub const ENTRY_BYTES_MAX: u64 = 4 << 20;

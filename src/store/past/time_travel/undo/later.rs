@@ -18,7 +18,7 @@ use rqlite_db::command::selection::Selection;
 use rqlite_db::command::undone::Undone;
 use rqlite_db::command::writes::{Origin, Write};
 use rqlite_db::temporary::TemporaryFile;
-use rqlite_db::undo::{self, Findings, ReplayedWrite, States, WatchedTable};
+use rqlite_undo::{self as undo, Findings, ReplayedWrite, States, WatchedTable};
 
 /// Indexes begin again after a recovery, so writes are numbered by their replay, and by these bits of their index.
 const INDEX_BITS: u32 = 44;

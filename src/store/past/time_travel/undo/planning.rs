@@ -16,9 +16,9 @@ use rqlite_base::world::{Disk, Lane, Open, World};
 use rqlite_db::past::DatabaseFile;
 use rqlite_db::table_set::TableSet;
 use rqlite_db::temporary::TemporaryFile;
-use rqlite_db::undo::{self, Deletions, Proved, Report, Settled, StateFiles, States, StopGuard};
 use rqlite_raft::types::proto::AppliedUndo;
 use rqlite_raft::undos::FORGOTTEN;
+use rqlite_undo::{self as undo, Deletions, Proved, Report, Settled, StateFiles, States, StopGuard};
 
 /// Number of entries that may be replayed under the write lock, without an attempt to catch up first.
 const BACKLOG_MAX: u64 = 100;

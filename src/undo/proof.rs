@@ -6,9 +6,10 @@ use super::locate::Scope;
 use super::pairs::{Pair, Way};
 use super::schema::{Object, Table, column};
 use super::states::{BEFORE, NOW, RESULT, State};
-use super::{Error, Planner, Result, apply, list};
-use crate::SqlError;
+use super::{Error, Planner, Result, list};
 use rqlite_base::sql::identifier;
+use rqlite_db::SqlError;
+use rqlite_db::undo::is_about_content;
 
 impl Planner<'_> {
     /// Returns the tables to which the plan writes rows, each with its version in the trial's result.
@@ -202,7 +203,7 @@ impl Planner<'_> {
             format!("DELETE FROM {name}"),
         ];
         let errors = statements.map(|sql| self.states.connection.raw.prepare(&sql).err().map(SqlError::from));
-        match errors.iter().flatten().find(|error| !apply::is_about_content(error)) {
+        match errors.iter().flatten().find(|error| !is_about_content(error)) {
             Some(error) => Err(error.clone().into()),
             None => Ok(errors),
         }

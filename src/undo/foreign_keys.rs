@@ -2,7 +2,6 @@
 //! keys. The dependencies between rows are recorded in the scratch table `needs`, which
 //! [`dependents`](super::dependents) evaluates.
 
-use super::apply::is_about_content;
 use super::cells::has_same_identity;
 use super::fate::Fate;
 use super::pairs::{Pair, Way};
@@ -11,6 +10,7 @@ use super::schema::{KeyColumn, Table, column};
 use super::states::{BEFORE, NOW, RESULT, State, States};
 use super::{Error, Planner, Result, all, fingerprint, list, numbered};
 use rqlite_base::sql::{identifier, literal};
+use rqlite_db::undo::is_about_content;
 
 /// A foreign key in one state.
 pub(super) struct ForeignKey {

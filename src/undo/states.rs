@@ -11,18 +11,21 @@ use rusqlite::types::FromSql;
 use rusqlite::{InterruptHandle, Row, params_from_iter};
 
 use super::modules::Module;
-use super::pages::{ChangedPages, Pages, Unknown};
 pub(super) use super::schema::State;
 use super::schema::{Object, Schema, Table};
-use super::{Error, Result, fingerprint, numbered};
-use crate::binding::connection::Connection;
-use crate::binding::value::Value;
-use crate::files::main_file::MainFile;
-use crate::past::DatabaseFile;
-use crate::semantics::authorizer::Role;
-use crate::transactions::table_set::TableSet;
+use super::{Error, Result, numbered};
 use rqlite_base::sql::literal;
 use rqlite_base::world::{Disk, Open};
+use rqlite_db::SqlError;
+use rqlite_db::authorizer::Role;
+use rqlite_db::comparison::pages::{ChangedPages, Pages, Unknown};
+use rqlite_db::comparison::row_hash;
+use rqlite_db::connection::Connection;
+use rqlite_db::main_file::MainFile;
+use rqlite_db::past::DatabaseFile;
+use rqlite_db::table_set::TableSet;
+use rqlite_db::undo::attach_for_reads;
+use rqlite_db::value::Value;
 
 pub(super) const BEFORE: State = "before";
 const AFTER: State = "after";
@@ -100,18 +103,11 @@ pub struct States {
     names: Cell<u32>,
 }
 
-/// Returns the statement that opens a file which never changes.
-pub(super) fn attach_for_reads(path: &Path, name: &str) -> String {
-    let path = path.display().to_string().replace('%', "%25").replace('?', "%3f").replace('#', "%23");
-    let authority = if path.starts_with('/') { "//" } else { "" };
-    format!("ATTACH {} AS {name}", literal(&format!("file:{authority}{path}?immutable=1")))
-}
-
 impl States {
     pub fn open(files: StateFiles, stop: StopGuard) -> Result<Self> {
         let connection = connect(&files)?;
         stop.watch(&connection);
-        fingerprint::install(&connection)?;
+        row_hash::install(&connection)?;
         let after = if files.after.is_some() { AFTER } else { NOW };
         let mut states = Self {
             connection,
@@ -193,7 +189,7 @@ impl States {
     /// Replaces `result` with the real cause if a page of one of the states could not be read. SQLite reports only that
     /// a read failed, and reports nothing if our own code read the page.
     pub fn explain<T>(&self, result: Result<T>) -> Result<T> {
-        self.failure().map_or(result, |why| Err(crate::SqlError::generic(why).into()))
+        self.failure().map_or(result, |why| Err(SqlError::generic(why).into()))
     }
 
     fn failure(&self) -> Option<String> {

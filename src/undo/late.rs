@@ -18,7 +18,7 @@ use super::schema::Table;
 use super::search::Search;
 use super::states::{Deletions, NOW, PLANNED, States};
 use super::{Error, Planner, Report, Result, all, numbered};
-use crate::past::DatabaseFile;
+use rqlite_db::past::DatabaseFile;
 
 /// What is kept of an [`Planner`] until its plan is settled. The rest is in the scratch database.
 pub struct Findings {

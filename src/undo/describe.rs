@@ -6,8 +6,8 @@ use super::modules::Module;
 use super::schema::{Column, KeyColumn, Object, Schema, Table};
 use super::states::{State, States};
 use super::{Error, Result};
-use crate::binding::value::ROWID_NAMES;
 use rqlite_base::sql::{identifier, literal, words};
+use rqlite_db::value::ROWID_NAMES;
 
 impl Schema {
     pub(super) fn read(states: &States, state: State) -> Result<Self> {

@@ -10,14 +10,15 @@
 
 use std::path::{Path, PathBuf};
 
-use super::apply::{self, PLAN, READ_SCHEMA, SETTLEMENT};
 use super::schema::column;
-use super::states::{NOW, States, attach_for_reads};
+use super::states::{NOW, States};
 use super::{Error, Result, numbered};
-use crate::binding::connection::Connection;
-use crate::semantics::authorizer::Role;
 use rqlite_base::sql::literal;
 use rqlite_base::world::Open;
+use rqlite_db::SqlError;
+use rqlite_db::authorizer::Role;
+use rqlite_db::connection::Connection;
+use rqlite_db::undo::{self, PLAN, READ_SCHEMA, SETTLEMENT, attach_for_reads};
 
 /// Page size of a plan's file. It is small because most plans have a few short rows in a few tables, and each table
 /// takes at least one page.
@@ -182,11 +183,11 @@ impl<'a> Plan<'a> {
         ] {
             trial.pragma(pragma)?;
         }
-        let tried = apply::try_out(&trial, self.name()).map_err(Error::from);
+        let tried = undo::try_out(&trial, self.name()).map_err(Error::from);
         drop(trial);
         let changes = match (tried, result.failure()) {
-            (Err(_), Some(why)) => return Err(Error::Sql(crate::SqlError::generic(why))),
-            (Err(Error::Sql(error)), _) if apply::is_about_content(&error) => {
+            (Err(_), Some(why)) => return Err(Error::Sql(SqlError::generic(why))),
+            (Err(Error::Sql(error)), _) if undo::is_about_content(&error) => {
                 return Err(Error::Refused(format!("SQLite refuses it: {error}")));
             }
             (tried, _) => tried?,

@@ -16,8 +16,8 @@
 //! the scratch table `change`, and `b`, `a` and `n` are usually a row's versions before, after and now. A row's *place*
 //! is its rowid, or its primary key in a table WITHOUT ROWID. Its *print* is the [`fingerprint`] of its values.
 //!
-//! - [`states`] opens the databases, [`describe`] reads their [`schema`], and [`pages`] narrows down where they can
-//!   differ.
+//! - [`states`] opens the databases, [`describe`] reads their [`schema`], and
+//!   [`pages`](rqlite_db::comparison::pages) narrows down where they can differ.
 //! - [`migration`] finds what differs in the schema, [`pairs`] which tables differ, and [`rows`] which rows. Each row
 //!   gets a [`fate`].
 //! - [`modules`] says how the rows of a virtual table are reverted, and [`module_guards`] when they can't be.
@@ -26,11 +26,10 @@
 //!   [`rewrites`] finds the later writes that no state shows.
 //! - [`foreign_keys`], [`search`] and [`ties`] find the rows that depend on each other. If a row is kept,
 //!   [`dependents`] also keeps the rows that depend on it. [`counters`] restores the counters of AUTOINCREMENT.
-//! - [`steps`] writes the statements to a [`plan`], [`apply`] runs them, and [`proof`] checks their result.
+//! - [`steps`] writes the statements to a [`plan`], [`rqlite_db::undo`] runs them, and [`proof`] checks their result.
 //! - [`late`] brings a plan up to date with what other clients have written while it was made.
 //! - [`report`] describes each [`change`] for the client.
 
-mod apply;
 mod beside;
 mod carry;
 mod cells;
@@ -46,7 +45,6 @@ mod locate;
 mod migration;
 mod module_guards;
 mod modules;
-mod pages;
 mod pairs;
 mod plan;
 mod proof;
@@ -68,8 +66,6 @@ use std::path::PathBuf;
 
 use rusqlite::ffi;
 
-use super::SqlError;
-pub use apply::{Counting, PlanSource};
 pub use beside::restore_beside;
 pub use change::{Change, SchemaChange};
 pub use late::{Findings, Settled, settle};
@@ -79,6 +75,7 @@ use pairs::Pair;
 use plan::Plan;
 pub use report::{Counts, KeptRow, KeptSchema, Report, Sample, TableReport};
 pub use rewrites::{ReplayedWrite, WatchedTable};
+use rqlite_db::SqlError;
 use search::Search;
 pub use states::{Deletions, StateFiles, States, StopGuard};
 

@@ -7,7 +7,7 @@ use super::fate::{CONFLICTS, Fate, HAS_RETURNED};
 use super::pairs::{Pair, Way};
 use super::schema::Table;
 use super::{Planner, Result, fingerprint, list};
-use crate::binding::value::{Value, ValueRef};
+use rqlite_db::value::{Value, ValueRef};
 
 /// Number of samples for each kind of change in a table.
 pub(super) const SAMPLES: usize = 3;

@@ -28,7 +28,7 @@ const ENCODING: usize = 59;
 
 /// The pages don't show which rows differ, so the caller falls back to comparing all rows in SQL. An unreadable page
 /// also gives this result, and that comparison then reports the error.
-pub(super) struct Unknown;
+pub struct Unknown;
 
 impl From<Stop> for Unknown {
     fn from(_: Stop) -> Self {
@@ -43,7 +43,7 @@ impl From<io::Error> for Unknown {
 }
 
 /// The file of one state.
-pub(super) struct Pages<'a> {
+pub struct Pages<'a> {
     file: MainFile<'a>,
     size: usize,
     usable: usize,
@@ -54,14 +54,14 @@ pub(super) struct Pages<'a> {
 }
 
 /// Which pages differ between two states.
-pub(super) struct ChangedPages {
+pub struct ChangedPages {
     changed: PageSet,
     /// The changed pages that may be overflow pages of an unchanged leaf.
     suspects: PageSet,
 }
 
 impl<'a> Pages<'a> {
-    pub(super) fn of(file: MainFile<'a>, roots: Vec<u32>) -> Result<Self, Unknown> {
+    pub fn of(file: MainFile<'a>, roots: Vec<u32>) -> Result<Self, Unknown> {
         let mut header = [0; 100];
         file.read_at(&mut header, 0)?;
         let size = main_file::page_size(&header);
@@ -203,7 +203,7 @@ type Visit<'a> = dyn FnMut(u32, bool, &RangeInclusive<i64>) -> Result<bool, Unkn
 impl ChangedPages {
     /// Finds the pages that differ between two files. If both files are layers over the same image or over the recent
     /// past, only the pages that are known to have been written are compared.
-    pub(super) fn find(files: [&DatabaseFile; 2], [one, other]: [&Pages<'_>; 2]) -> Result<Self, Unknown> {
+    pub fn find(files: [&DatabaseFile; 2], [one, other]: [&Pages<'_>; 2]) -> Result<Self, Unknown> {
         if (one.size, one.usable) != (other.size, other.usable) {
             return Err(Unknown);
         }
@@ -237,7 +237,7 @@ impl ChangedPages {
 
     /// Removes the suspects that are overflow pages of a changed page in one of the b-trees. The rows of a changed page
     /// are compared anyway.
-    pub(super) fn explain(&mut self, state: &Pages<'_>) -> Result<(), Unknown> {
+    pub fn explain(&mut self, state: &Pages<'_>) -> Result<(), Unknown> {
         for root in &state.roots {
             if self.suspects.is_empty() {
                 break;
@@ -267,7 +267,7 @@ impl ChangedPages {
     }
 
     /// Whether the b-tree with this root is the same in both states.
-    pub(super) fn is_unchanged(&self, state: &Pages<'_>, root: u32) -> bool {
+    pub fn is_unchanged(&self, state: &Pages<'_>, root: u32) -> bool {
         let paths = self.paths(state, root);
         state
             .walk(root, &mut |page, _, _| {
@@ -279,7 +279,7 @@ impl ChangedPages {
     /// Calls `each` for the places of those rows of a table in `state` that may differ in `other`. It passes the first
     /// and the last rowid of a range or, for a table WITHOUT ROWID, a primary key of `width` columns. Each state is
     /// given with the table's root page.
-    pub(super) fn places(
+    pub fn places(
         &self,
         (state, root): (&Pages<'_>, u32),
         other: (&Pages<'_>, u32),

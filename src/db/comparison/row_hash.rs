@@ -7,27 +7,14 @@ use std::ffi::c_int;
 use rusqlite::ffi;
 use sha2::{Digest, Sha256};
 
-use super::list;
 use crate::SqlError;
 use crate::binding::connection::Connection;
 
-/// Maximum number of arguments in one call.
-const ARGUMENTS_MAX: usize = 500;
-
 const BYTES: c_int = 16;
-
-/// Returns the expression for the fingerprint of these values.
-pub(super) fn of(values: impl IntoIterator<Item = String>) -> String {
-    let values: Vec<String> = values.into_iter().collect();
-    match values.len() {
-        0..=ARGUMENTS_MAX => format!("fingerprint({})", list(values)),
-        _ => of(values.chunks(ARGUMENTS_MAX).map(<[String]>::to_vec).map(of).collect::<Vec<_>>()),
-    }
-}
 
 /// Registers the function on `connection`. This uses SQLite's C interface, because rusqlite would convert the strings
 /// of a UTF-16 database to UTF-8.
-pub(super) fn install(connection: &Connection) -> Result<(), SqlError> {
+pub fn install(connection: &Connection) -> Result<(), SqlError> {
     let db = connection.handle();
     let flags = ffi::SQLITE_UTF8 | ffi::SQLITE_DETERMINISTIC;
     // SAFETY: the connection is open, and the function has no state.

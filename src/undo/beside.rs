@@ -8,8 +8,8 @@ use super::report::{Counts, Report, TableReport};
 use super::schema::{Table, column};
 use super::states::{BEFORE, NOW, RESULT, States};
 use super::{Error, Proved, Result, list, numbered};
-use crate::binding::value::ROWID_NAMES;
 use rqlite_base::sql::{identifier, literal};
+use rqlite_db::value::ROWID_NAMES;
 
 /// Plans to copy the table `source` of `before` to a new table `name`, and proves that plan.
 pub fn restore_beside(states: &States, source: &str, name: &str) -> Result<Proved> {

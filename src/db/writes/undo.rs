@@ -1,5 +1,5 @@
-//! Runs the steps of a [plan](super::plan): first in a trial on the leader, and then on each node when it applies the
-//! entry. Triggers and foreign key actions are off.
+//! Runs the steps of an undo's plan (`src/undo/plan.rs`): first in a trial on the leader, and then on each node when it
+//! applies the entry. Triggers and foreign key actions are off.
 
 use std::ffi::CString;
 use std::path::Path;
@@ -8,7 +8,8 @@ use rusqlite::config::DbConfig;
 use rusqlite::{OptionalExtension, ffi};
 use sha2::{Digest, Sha256};
 
-use super::states::attach_for_reads;
+use super::execute::Executed;
+use super::writer::Writer;
 use crate::SqlError;
 use crate::binding::connection::Connection;
 use crate::binding::fault::{Failure, Fault};
@@ -18,15 +19,14 @@ use crate::semantics::authorizer::seen;
 use crate::semantics::growth::{self, Count};
 use crate::transactions::outcome::Precision;
 use crate::transactions::table_set::TableSet;
-use crate::writes::execute::Executed;
-use crate::writes::writer::Writer;
+use rqlite_base::sql::literal;
 
 /// The step that makes SQLite reload the schema. It follows the steps that write to `sqlite_schema`.
-pub(super) const READ_SCHEMA: &str = "PRAGMA writable_schema=RESET";
+pub const READ_SCHEMA: &str = "PRAGMA writable_schema=RESET";
 
 /// The names under which a plan and its settlement are attached.
-pub(super) const PLAN: &str = "plan";
-pub(super) const SETTLEMENT: &str = "settlement";
+pub const PLAN: &str = "plan";
+pub const SETTLEMENT: &str = "settlement";
 
 /// Length in bytes of each half of a digest. The first half hashes real numbers exactly. The second half hashes them
 /// rounded to `f32`, so it still matches if another version of SQLite has computed them slightly differently.
@@ -73,14 +73,21 @@ impl Counting {
     }
 }
 
+/// Returns the statement that opens a file which never changes.
+pub fn attach_for_reads(path: &Path, name: &str) -> String {
+    let path = path.display().to_string().replace('%', "%25").replace('?', "%3f").replace('#', "%23");
+    let authority = if path.starts_with('/') { "//" } else { "" };
+    format!("ATTACH {} AS {name}", literal(&format!("file:{authority}{path}?immutable=1")))
+}
+
 /// Whether a statement has failed because of the data, and would fail again.
-pub(super) fn is_about_content(error: &SqlError) -> bool {
+pub fn is_about_content(error: &SqlError) -> bool {
     [ffi::SQLITE_ERROR, ffi::SQLITE_CONSTRAINT, ffi::SQLITE_MISMATCH, ffi::SQLITE_CORRUPT].contains(&error.primary())
 }
 
 /// Runs the steps of the attached `file` as a trial, and stores the digest of each step in that file. Returns the value
 /// of `changes()` after each step.
-pub(super) fn try_out(connection: &Connection, file: &str) -> Result<Vec<u64>, SqlError> {
+pub fn try_out(connection: &Connection, file: &str) -> Result<Vec<u64>, SqlError> {
     connection.raw.set_db_config(DbConfig::SQLITE_DBCONFIG_ENABLE_TRIGGER, false)?;
     connection.run("BEGIN")?;
     let note_digest = format!("UPDATE {file}.steps SET digest=? WHERE rowid=? AND digest NOT NULL");

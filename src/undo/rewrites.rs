@@ -19,9 +19,9 @@ use super::pairs::{Pair, Way};
 use super::schema::{KeyColumn, Table};
 use super::states::States;
 use super::{Result, all, fingerprint, list};
-use crate::changes::{Change, Kind, Value};
 use rqlite_base::sql::literal;
 use rqlite_base::world::Open;
+use rqlite_db::changes::{Change, Kind, Value};
 
 /// The name under which the scratch database is attached.
 const LATER: &str = "later";

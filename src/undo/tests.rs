@@ -12,15 +12,16 @@ use tempfile::TempDir;
 use super::report::{SAMPLES, VALUE_BYTES_MAX};
 use super::states::{BEFORE, NOW};
 use super::*;
-use crate::binding::value::Value;
-use crate::changes;
-use crate::command::Limits;
-use crate::files::image::Image;
-use crate::past::DatabaseFile;
-use crate::testing;
-use crate::transactions::outcome::Precision;
-use crate::transactions::table_set::TableSet;
-use crate::writes::writer::Writer;
+use rqlite_db::authorizer::Role;
+use rqlite_db::command::Limits;
+use rqlite_db::connection::Connection;
+use rqlite_db::image::Image;
+use rqlite_db::outcome::Precision;
+use rqlite_db::past::DatabaseFile;
+use rqlite_db::table_set::TableSet;
+use rqlite_db::undo::{Counting, PlanSource};
+use rqlite_db::value::Value;
+use rqlite_db::{Writer, changes, setup};
 
 const PAGE: usize = 4096;
 
@@ -58,7 +59,9 @@ impl Fixture {
     /// no separate state `after`, and the undo reverts everything up to the present.
     fn new(setup: &str, write: &str, later: Option<&str>) -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let mut writer = testing::writer(&directory.path().join("now"));
+        setup::initialize(&std::env::temp_dir());
+        let connection = Connection::open(&directory.path().join("now"), "unix-excl", Role::Writer).unwrap();
+        let mut writer = Writer::new(connection);
         writer.set_foreign_keys(true);
         let deletions = Deletions { in_step: deleted_from(write), since: TableSet::default() };
         let mut fixture = Self { directory, writer, has_after: later.is_some(), deletions };
