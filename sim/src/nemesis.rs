@@ -10,7 +10,7 @@ mod numbered;
 
 use std::time::Duration;
 
-use crate::checks::invariants::stops::Hindrances;
+use crate::checks::invariants::stops::StopFaults;
 use crate::cluster::machine::Machine;
 use crate::cluster::operator::give_peers;
 use crate::cluster::shared::{Phase, Shared};
@@ -134,12 +134,12 @@ impl Nemesis {
         kept_down.for_each(|nemesis| nemesis.put_down(sim, now, End::Kill));
         self.machines.iter_mut().for_each(|nemesis| nemesis.step(sim, now, is_active));
         self.network.step(sim, now, is_active);
-        self.note_hindrances(now);
+        self.note_stop_faults(now);
         None
     }
 
     /// Tells each stopping machine what is in its way.
-    fn note_hindrances(&self, now: Duration) {
+    fn note_stop_faults(&self, now: Duration) {
         for own in self.machines.iter().filter(|nemesis| nemesis.machine.is_stopping()) {
             let name = own.machine.name();
             let mut others = self.machines.iter().filter(|nemesis| nemesis.machine.name() != name);
@@ -149,7 +149,7 @@ impl Nemesis {
             let history = self.shared.history();
             let is_alone = history.members.committed().iter().all(|id| id == name || id.starts_with('r'));
             let of_upload = own.has_fault() || now.saturating_sub(STEP_MAX) <= history.store_fails_until;
-            own.machine.hinder(Hindrances { of_successor: has_fault || lacks_other || is_alone, of_upload });
+            own.machine.add_stop_faults(StopFaults { of_successor: has_fault || lacks_other || is_alone, of_upload });
         }
     }
 

@@ -86,7 +86,7 @@ pub fn run(options: &Options, manner: &Manner<'_>) -> anyhow::Result<Report> {
 /// share the object store with the last of these clusters.
 async fn play(driver: driver::Driver, mut options: Options, clusters: Clusters) {
     let predecessor = (options.origin == Origin::Rqlite).then(|| takeover::Rqlite::new(&options, clusters.outsider()));
-    let mut main = clusters.start(&driver, &options, predecessor.as_ref().map(takeover::Rqlite::heritage));
+    let mut main = clusters.start(&driver, &options, predecessor.as_ref().map(takeover::Rqlite::initial_data));
     predecessor.iter().for_each(|rqlite| rqlite.leave_files(&main.machines));
     clusters.serve(&driver, &main);
     let standby = clusters.start_standby(&driver, &options);
@@ -99,8 +99,8 @@ async fn play(driver: driver::Driver, mut options: Options, clusters: Clusters) 
             return;
         }
         options = options.successor();
-        let heritage = main.heritage_after_disaster(&mut options);
-        main = clusters.start(&driver, &options, Some(heritage));
+        let initial_data = main.initial_data_after_disaster(&mut options);
+        main = clusters.start(&driver, &options, Some(initial_data));
         main.standby = standby;
         clusters.serve(&driver, &main);
     }
@@ -110,8 +110,8 @@ async fn play(driver: driver::Driver, mut options: Options, clusters: Clusters) 
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
         if main.shared.phase() <= Phase::Chaos {
-            let heritage = (options.origin == Origin::Store).then(|| main.heritage_of_a_copy());
-            clusters.start(&driver, &options, heritage).beside(&main).work(&driver).await;
+            let initial_data = (options.origin == Origin::Store).then(|| main.initial_data_of_a_copy());
+            clusters.start(&driver, &options, initial_data).beside(&main).work(&driver).await;
         }
         Some(())
     };

@@ -19,11 +19,11 @@ pub(crate) mod candidates;
 pub(crate) mod changes;
 pub(crate) mod evidence;
 pub(crate) mod history;
+mod reconcile;
 pub(crate) mod record;
 pub(crate) mod recorder;
 pub(crate) mod rule;
 pub(crate) mod stops;
-mod take_up;
 mod unrecorded;
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //!
 //! This crate reads no files. A missing file is detected later, when the node opens it.
 
-pub mod doors;
+pub mod exposure;
 pub mod flags;
 pub mod go_flag;
 pub mod help;

@@ -11,7 +11,7 @@ use std::io::{Read, Seek, Write};
 use super::foreign_keys::{self, PragmaCheck};
 use super::origin::{Origin, refuse_binary_dump};
 use super::own_dump::{self, TextEncoding};
-use super::rqlite_dump::Mender;
+use super::rqlite_dump::Repairer;
 use super::{Error, stray_characters};
 use rqlite_base::encoding::{self, DetectedEncoding, UTF_8};
 pub use rqlite_base::sql::dump::LENGTH_MAX;
@@ -75,7 +75,7 @@ pub struct TextSummary {
     /// [`super::foreign_keys`]).
     pub has_late_pragma: bool,
     /// Whether a statement has to be changed, because rqlite has dumped it wrongly (see [`super::rqlite_dump`]).
-    pub is_mended: bool,
+    pub is_repaired: bool,
     /// Whether the text has virtual tables as rqlite dumps them.
     pub has_dumped_virtual_tables: bool,
     /// The encoding that the text sets with `PRAGMA encoding`. It takes effect only if the load creates a new database.
@@ -91,7 +91,7 @@ impl TextSummary {
         self.skipped == 0
             && !has_odd_bytes
             && !self.has_late_pragma
-            && !self.is_mended
+            && !self.is_repaired
             && !self.has_dumped_virtual_tables
     }
 }
@@ -171,7 +171,7 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
         origin: None,
         foreign_keys_check: PragmaCheck::new(options.has_foreign_keys),
         has_late_pragma: options.has_late_pragma,
-        mender: Mender::new(options.has_dumped_virtual_tables),
+        repairer: Repairer::new(options.has_dumped_virtual_tables),
     };
     if options.has_late_pragma {
         cleaner.write(b"PRAGMA foreign_keys=OFF;")?;
@@ -217,7 +217,7 @@ pub fn clean(mut text: impl Read, options: Options, out: Option<&mut dyn Write>)
         cleaner.write(rest)?;
     }
     let has_late_pragma = cleaner.foreign_keys_check.must_begin_with_pragma()?;
-    let has_dumped_virtual_tables = cleaner.mender.has_dumped_virtual_tables;
+    let has_dumped_virtual_tables = cleaner.repairer.has_dumped_virtual_tables;
     let content = TextSummary { has_only_returns, has_late_pragma, has_dumped_virtual_tables, ..cleaner.content };
     if content.statements == 0 && content.skipped == 0 && !has_only_returns {
         return Err(Error::unusable("the SQL text has no statement"));
@@ -242,7 +242,7 @@ struct Cleaner<'a> {
     /// Whether `PRAGMA foreign_keys=OFF` was already written at the beginning of the output. The text's own pragmas for
     /// foreign keys are then left out.
     has_late_pragma: bool,
-    mender: Mender,
+    repairer: Repairer,
 }
 
 impl Cleaner<'_> {
@@ -284,7 +284,7 @@ impl Cleaner<'_> {
             let line = self.line(&text);
             self.last_line = line;
             let mut is_skipped = false;
-            let mut mended = None;
+            let mut repaired = None;
             match action_for(&text, self.origin) {
                 Action::Nothing => {}
                 Action::Run if self.has_late_pragma && foreign_keys::switched_to(&text).is_some() => is_skipped = true,
@@ -292,11 +292,11 @@ impl Cleaner<'_> {
                     self.foreign_keys_check.add(line, &text);
                     self.content.statements += 1;
                     self.content.depends_on_encoding |= own_dump::depends_on_encoding(statement);
-                    // Mending works on the decoded text, in which bytes that aren't UTF-8 were replaced. A statement
-                    // with such bytes is therefore mended only if that removes it altogether.
+                    // Repairing works on the decoded text, in which bytes that aren't UTF-8 were replaced. A statement
+                    // with such bytes is therefore repaired only if that removes it altogether.
                     let is_exact = matches!(text, Cow::Borrowed(_));
-                    mended = self.mender.mend(&text).filter(|mended| is_exact || mended.trim().is_empty());
-                    self.content.is_mended |= mended.is_some();
+                    repaired = self.repairer.repair(&text).filter(|repaired| is_exact || repaired.trim().is_empty());
+                    self.content.is_repaired |= repaired.is_some();
                 }
                 Action::Skip => {
                     self.content.text_encoding = self.content.text_encoding.or(TextEncoding::set_by(&text));
@@ -323,7 +323,7 @@ impl Cleaner<'_> {
             }
             let line_breaks = memchr::memchr_iter(b'\n', statement).count();
             self.lines += line_breaks;
-            let Some(changed) = mended.or(is_skipped.then(String::new)) else { return self.write(statement) };
+            let Some(changed) = repaired.or(is_skipped.then(String::new)) else { return self.write(statement) };
             let missing = line_breaks.saturating_sub(changed.matches('\n').count());
             return self.write((changed + &"\n".repeat(missing)).as_bytes());
         }

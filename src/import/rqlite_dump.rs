@@ -36,7 +36,7 @@ const READ_ONLY: [&str; 4] = ["dbstat", "fts3tokenize", "fts4aux", "fts5vocab"];
 
 /// Repairs the statements of a text, which it has to be given in their order.
 #[derive(Default)]
-pub(super) struct Mender {
+pub(super) struct Repairer {
     /// Whether virtual tables are inserted directly into `sqlite_schema`. Only the statements after a virtual table
     /// show that this is necessary, so it is done in a second pass.
     converts_virtual_tables: bool,
@@ -55,13 +55,13 @@ struct Created {
     is_read_only: bool,
 }
 
-impl Mender {
+impl Repairer {
     pub(super) fn new(converts_virtual_tables: bool) -> Self {
         Self { converts_virtual_tables, ..Self::default() }
     }
 
     /// Returns the SQL that has to run instead of `statement`, or `None` if the statement needs no repair.
-    pub(super) fn mend(&mut self, statement: &str) -> Option<String> {
+    pub(super) fn repair(&mut self, statement: &str) -> Option<String> {
         let sql = statement.trim_start();
         let blank = &statement[..statement.len() - sql.len()];
         if let Some(table) = self.virtual_tables.iter().find(|table| sql.starts_with(&table.insert)) {
@@ -115,16 +115,16 @@ impl Mender {
 /// Adds a semicolon wherever a comment has swallowed one and another statement of a dump follows. Returns `None` if
 /// there is no such comment.
 fn with_hidden_semicolons(statement: &str) -> Option<String> {
-    let mut mended = String::new();
+    let mut repaired = String::new();
     let mut is_after_hidden = false;
     for token in tokens(statement) {
         if is_after_hidden && matches!(token.text, "CREATE" | "COMMIT") {
-            mended.push(';');
+            repaired.push(';');
         }
         if token.kind != TokenKind::Space {
             is_after_hidden = token.text.starts_with("--") && token.text.trim_end().ends_with(';');
         }
-        mended.push_str(token.text);
+        repaired.push_str(token.text);
     }
-    (mended != statement).then_some(mended)
+    (repaired != statement).then_some(repaired)
 }

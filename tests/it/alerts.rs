@@ -138,7 +138,7 @@ fn each_alert_fires_for_its_cause_and_for_no_other() {
     Harm::BeforeChecksums.inflict(&no_majority.nodes[0]);
     no_majority.nodes[0].start();
     no_majority.nodes[0].post("/attest", "");
-    spoil_store(&bad_store, &store_at.join("backups"));
+    damage_store(&bad_store, &store_at.join("backups"));
     for node in &mut healthy.nodes {
         node.stop();
         node.spawn();
@@ -168,7 +168,7 @@ fn lose_a_node(cluster: &mut Cluster) {
 }
 
 /// Removes a segment from the middle of the log archive, and changes a byte of the full backup.
-fn spoil_store(node: &Node, store: &Path) {
+fn damage_store(node: &Node, store: &Path) {
     // The directory also has a lock file, and a temporary file while a segment is being uploaded.
     let is_segment =
         |path: &PathBuf| path.parent().unwrap().ends_with("log") && path.extension() == Some("gz".as_ref());

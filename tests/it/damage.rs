@@ -158,7 +158,7 @@ fn the_only_voter_is_repaired_by_its_read_replica() {
 }
 
 #[test]
-fn a_cluster_without_a_sound_node_is_mended_by_a_load() {
+fn a_cluster_without_a_sound_node_is_repaired_by_a_load() {
     let mut cluster = Cluster::form(3);
     fill(&cluster.nodes);
     let backup = get(&cluster.nodes[0], "/db/backup").body;

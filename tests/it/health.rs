@@ -67,7 +67,7 @@ fn the_log_tells_of_a_first_start_a_failover_and_a_removal() {
 }
 
 #[test]
-fn a_users_file_that_is_rejected_is_a_problem_until_it_is_mended() {
+fn a_users_file_that_is_rejected_is_a_problem_until_it_is_repaired() {
     let directory = tempfile::tempdir().unwrap();
     let users = json!([{"username": "*", "perms": ["all"]}]);
     let path = write_config(directory.path(), "users.json", &users);

@@ -208,8 +208,8 @@ fn a_recovery_point_since_the_last_checkpoint_needs_no_store() {
     assert_eq!(node.post("/auto-backup", "").status, 200);
     // Truncate the base backups. The objects still exist, so the log archive continues, but they can't be read.
     let archive = directory.path().join("backups/db.gz.history");
-    let spoil = "find \"$0\" -path '*/base/*.gz' -exec truncate -s 20 {} +";
-    assert!(std::process::Command::new("sh").args(["-c", spoil]).arg(archive).status().unwrap().success());
+    let truncate = "find \"$0\" -path '*/base/*.gz' -exec truncate -s 20 {} +";
+    assert!(std::process::Command::new("sh").args(["-c", truncate]).arg(archive).status().unwrap().success());
 
     let count = |at: &str| get(&node, &format!("/db/query?at={at}&q=SELECT+count(*)+FROM+t"));
     assert_eq!(count(&recent).json()["results"][0]["values"][0][0], 1);

@@ -74,7 +74,7 @@ struct ProcessState {
     /// Asks the process to stop.
     stop: Option<watch::Sender<bool>>,
     /// What has been in the way since then.
-    hindrances: stops::Hindrances,
+    stop_faults: stops::StopFaults,
     /// The peer addresses that the process was started with.
     hosts: String,
     /// Whether the disk is to be replaced by an empty one before the next process begins.
@@ -103,7 +103,7 @@ struct ProcessState {
     is_left_behind: bool,
     /// SQL that is still to be run on this node alone, to make its database differ from the others. `is_corrupted` says
     /// whether that has happened.
-    spoil: Option<&'static str>,
+    corrupting_sql: Option<&'static str>,
     is_corrupted: bool,
     /// See [`Machine::inherit`].
     inherited: Files,
@@ -239,7 +239,7 @@ impl Machine {
             // The node was asked to stop, and reports that it couldn't leave the cluster, for example because it found
             // no leader. That counts as a normal stop.
             Err(rqlite::node::Error::Leave(_)) => Ok(()),
-            Err(rqlite::node::Error::Unarchived(reason)) if self.hindrances().explain(&reason) => {
+            Err(rqlite::node::Error::Unarchived(reason)) if self.stop_faults().explain(&reason) => {
                 self.shared.trace.line(format_args!("{} stop is hindered: {reason}", self.name));
                 Ok(())
             }
@@ -386,14 +386,14 @@ impl Machine {
     }
 
     /// Records what is in the way of the process's stop `now`.
-    pub fn hinder(&self, now: stops::Hindrances) {
-        let so_far = &mut self.state().hindrances;
+    pub fn add_stop_faults(&self, now: stops::StopFaults) {
+        let so_far = &mut self.state().stop_faults;
         so_far.of_successor |= now.of_successor;
         so_far.of_upload |= now.of_upload;
     }
 
-    fn hindrances(&self) -> stops::Hindrances {
-        if self.shared.phase() < Phase::Healed { self.state().hindrances } else { stops::Hindrances::default() }
+    fn stop_faults(&self) -> stops::StopFaults {
+        if self.shared.phase() < Phase::Healed { self.state().stop_faults } else { stops::StopFaults::default() }
     }
 
     /// Restarts the process with the current peer addresses if its peers moved before it could join them, for the first
@@ -494,7 +494,7 @@ impl Machine {
         }
         state.has_ended = false;
         state.exit = None;
-        state.hindrances = stops::Hindrances::default();
+        state.stop_faults = stops::StopFaults::default();
         state.lease = None;
         state.given_up = 0;
         state.log = Default::default();

@@ -178,7 +178,7 @@ impl Director {
             #[rustfmt::skip] // Otherwise each step would take a line.
             Kill(who) | Power(who) | Start(who) | Stop(who) | Arm(who, ..) | Fill(who, _) | Empty(who) | Freeze(who)
             | Thaw(who) | SlowDisk(who, _) | SlowLane(who, ..) | Busy(who, _) | Keep(who) | Restore(who) | Wipe(who) | Move(who) | Mislead(who)
-            | Unplug(who) | Remove(who) | Upgrade(who) | Jump(who, _) | Spoil(who, _) | Damage(who, ..) => {
+            | Unplug(who) | Remove(who) | Upgrade(who) | Jump(who, _) | Corrupt(who, _) | Damage(who, ..) => {
                 for at in self.named(who, machines, shared) {
                     on_machine(step, sim, now, &mut machines[at], shared);
                 }
@@ -239,7 +239,7 @@ fn on_machine(step: Step, sim: &mut turmoil::Sim<'_>, now: Duration, nemesis: &m
         Wipe(_) => machine.wipe(),
         Mislead(_) => machine.mislead(),
         Upgrade(_) => machine.upgrade(),
-        Spoil(_, sql) => machine.spoil(sql),
+        Corrupt(_, sql) => machine.corrupt(sql),
         Damage(_, suffix, millionths) => assert!(machine.flip_bit(suffix, millionths), "the file is empty"),
         Move(_) => {
             shared.move_away(machine.name());

@@ -102,7 +102,7 @@ pub enum Step {
     /// Restarts the nodes with another SQLite.
     Upgrade(Who),
     /// Runs this SQL directly on the nodes, bypassing the log, so that their data differs from that of the others.
-    Spoil(Who, &'static str),
+    Corrupt(Who, &'static str),
     /// Flips a bit in the database file whose name ends in this string. The number is the position of the bit, in
     /// millionths of the file's length.
     Damage(Who, &'static str, u64),

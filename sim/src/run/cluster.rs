@@ -47,7 +47,7 @@ pub struct Clusters {
 
 /// The cluster from which another cluster inherits its initial data.
 #[derive(Clone)]
-pub struct Heritage {
+pub struct InitialData {
     pub from: Shared,
     /// The data must be a state that `from` had at this index, or later.
     pub promised: Index,
@@ -63,7 +63,7 @@ pub struct Cluster {
     spare: Option<Machine>,
     nemesis: Rc<RefCell<Nemesis>>,
     store: Option<Store>,
-    heritage: Option<Heritage>,
+    initial_data: Option<InitialData>,
     /// The cluster whose phases this one follows, if it is a neighbour.
     main: Option<Shared>,
     log: NodeLogs,
@@ -83,11 +83,12 @@ impl Clusters {
     }
 
     /// Starts the machines of a new cluster before the next step. Their disks are new, even if their names aren't.
-    pub fn start(&self, driver: &Driver, options: &Options, heritage: Option<Heritage>) -> Cluster {
+    pub fn start(&self, driver: &Driver, options: &Options, initial_data: Option<InitialData>) -> Cluster {
         let shared = self.outsider.of_another_cluster();
         shared.expect_clients(options.clients + u64::from(options.upgrades()) + u64::from(options.workload.undoes));
-        let first = if heritage.is_some() || options.cluster.is_neighbour { self.all.borrow().len() + 1 } else { 0 };
-        shared.history().prepare(first as u64 * OPERATIONS, heritage.is_some(), options.has_flag("-fk"));
+        let first =
+            if initial_data.is_some() || options.cluster.is_neighbour { self.all.borrow().len() + 1 } else { 0 };
+        shared.history().prepare(first as u64 * OPERATIONS, initial_data.is_some(), options.has_flag("-fk"));
         shared.history().hides_emptiness = options.origin == Origin::Rqlite && !options.cluster.has_joiners();
         shared.history().keeps_data =
             options.origin == Origin::Store && options.storage.is_some_and(|storage| !storage.adopts);
@@ -111,7 +112,7 @@ impl Clusters {
         let store = self.store.clone();
         let log = self.log.clone();
         let cluster =
-            Cluster { shared, machines, options, spare, nemesis, store, heritage, main: None, standby: None, log };
+            Cluster { shared, machines, options, spare, nemesis, store, initial_data, main: None, standby: None, log };
         self.all.borrow_mut().push(cluster.clone());
         cluster
     }
@@ -154,10 +155,10 @@ impl Clusters {
             shared.history().violation().map_or(Ok(()), Err)?;
             model::judge(&mut shared.history(), &shared.scratch)?;
         }
-        for Cluster { shared, heritage, .. } in self.all.borrow().iter().rev() {
+        for Cluster { shared, initial_data, .. } in self.all.borrow().iter().rev() {
             // A lost cluster has no hook any more that would end the run at a violation.
             shared.history().violation().map_or(Ok(()), Err)?;
-            if let Some(Heritage { from, promised }) = heritage {
+            if let Some(InitialData { from, promised }) = initial_data {
                 let claim = model::inherited(&shared.history(), *promised, &shared.scratch)?;
                 from.history().claim(claim);
             }
@@ -202,16 +203,16 @@ impl Cluster {
     /// Returns what the successor inherits.
     ///
     /// Source: `docs/guide/disaster-recovery.md`.
-    pub fn heritage_after_disaster(&self, successor: &mut Options) -> Heritage {
+    pub fn initial_data_after_disaster(&self, successor: &mut Options) -> InitialData {
         let store = self.store.as_ref().expect("a disaster needs a store");
         self.shared.release_addresses();
-        Heritage { from: self.shared.clone(), promised: store.hand_over(&self.shared, successor) }
+        InitialData { from: self.shared.clone(), promised: store.hand_over(&self.shared, successor) }
     }
 
     /// Returns what a cluster inherits that starts from this cluster's backups while this cluster still runs. No
     /// minimum index is promised, because the object store may return stale objects.
-    pub fn heritage_of_a_copy(&self) -> Heritage {
-        Heritage { from: self.shared.clone(), promised: 0 }
+    pub fn initial_data_of_a_copy(&self) -> InitialData {
+        InitialData { from: self.shared.clone(), promised: 0 }
     }
 
     /// Leads the cluster through its phases. Ends after the final checks, or after a disaster.

@@ -5,7 +5,7 @@
 
 use generator::rqlite::{self as theirs, Entry, Files, Member, Request};
 
-use super::cluster::Heritage;
+use super::cluster::InitialData;
 use crate::checks::operations::Work;
 use crate::cluster::machine::Machine;
 use crate::cluster::shared::Shared;
@@ -53,8 +53,8 @@ impl Rqlite {
         Self { options: options.clone(), shared, writes, acknowledged: acknowledged as usize }
     }
 
-    pub fn heritage(&self) -> Heritage {
-        Heritage { from: self.shared.clone(), promised: self.acknowledged as u64 + 1 }
+    pub fn initial_data(&self) -> InitialData {
+        InitialData { from: self.shared.clone(), promised: self.acknowledged as u64 + 1 }
     }
 
     /// Writes rqlite's files to the voters. One voter gets the files of the last leader. Enough others for a quorum get

@@ -16,7 +16,7 @@ const READ: &str = r#"["SELECT * FROM t"]"#;
 
 /// Gives the leader `fault`, and writes through a follower until another node leads. Then every request must succeed.
 async fn replace_leader(nodes: &mut [Node; 3], fault: LastingFault, seconds_max: u64) {
-    nodes[0].afflict(fault, nodes);
+    nodes[0].inject(fault, nodes);
     let began = Instant::now();
     while nodes[0].leads() {
         assert!(began.elapsed().as_secs() < seconds_max, "a leader with {fault:?} doesn't give way");
@@ -49,7 +49,7 @@ fn a_leader_whose_disk_is_very_slow_gives_way() {
     script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
         let fault = LastingFault::SlowDisk(Duration::from_millis(1_500));
         // Until a checkpoint, writes don't wait for the leader's disk, so there is no reason to give way.
-        nodes[0].afflict(fault, &nodes);
+        nodes[0].inject(fault, &nodes);
         for _ in 0..20 {
             nodes[1].client.post("/db/execute", WRITE, Duration::from_millis(500)).await.unwrap();
             sleep(Duration::from_millis(500)).await;
@@ -116,11 +116,11 @@ fn a_leader_with_slow_links_gives_way_although_it_keeps_its_quorum() {
     });
 }
 
-/// Slows down the links of the first `afflicted` nodes, among them the leader. The leader must stay.
-fn leader_stays_with_slow_links(afflicted: usize, round_trip: Duration) {
+/// Slows down the links of the first `slowed` nodes, among them the leader. The leader must stay.
+fn leader_stays_with_slow_links(slowed: usize, round_trip: Duration) {
     script::machines(["n1", "n2", "n3"], move |mut nodes| async move {
         form_patient_cluster(&mut nodes).await;
-        nodes[..afflicted].iter().for_each(|node| node.afflict(LastingFault::SlowLinks(round_trip), &nodes));
+        nodes[..slowed].iter().for_each(|node| node.inject(LastingFault::SlowLinks(round_trip), &nodes));
         let terms = nodes[0].terms();
         for _ in 0..30 {
             expect_success(&mut nodes[1].client, "/db/execute", WRITE).await;
@@ -160,7 +160,7 @@ fn a_leader_gives_way_to_followers_that_have_met_at_another_address() {
 fn a_leader_whose_disk_is_full_gives_way_to_a_node_with_space() {
     script::three_nodes("0..2", Conditions::default(), async |mut nodes| {
         nodes[1].disk.set_sync_time(Duration::from_millis(20));
-        nodes[2].afflict(LastingFault::FullDisk, &nodes);
+        nodes[2].inject(LastingFault::FullDisk, &nodes);
         replace_leader(&mut nodes, LastingFault::FullDisk, 8).await;
         assert!(nodes[1].leads());
     });
@@ -242,7 +242,7 @@ fn a_stopping_leader_passes_over_a_follower_that_still_applies_its_log() {
 fn a_read_does_not_wait_for_a_frozen_leader() {
     script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
         expect_success(&mut nodes[1].client, "/db/query", READ).await;
-        nodes[0].afflict(LastingFault::Frozen, &nodes);
+        nodes[0].inject(LastingFault::Frozen, &nodes);
         let began = Instant::now();
         expect_success(&mut nodes[1].client, "/db/query", READ).await;
         assert!(began.elapsed() < Duration::from_millis(1_500), "{:?}", began.elapsed());
@@ -254,7 +254,7 @@ fn a_read_does_not_wait_for_a_frozen_leader() {
 fn a_write_to_a_frozen_leader_fails_soon_and_is_not_sent_again() {
     script::three_nodes("0..1", Conditions::default(), async |mut nodes| {
         expect_success(&mut nodes[1].client, "/db/query", READ).await;
-        nodes[0].afflict(LastingFault::Frozen, &nodes);
+        nodes[0].inject(LastingFault::Frozen, &nodes);
         let answer = nodes[1].client.post("/db/execute", WRITE, Duration::from_millis(1_500)).await.unwrap();
         assert_eq!(answer.text(), r#"{"results":[],"error":"i/o timeout"}"#);
         nodes[1].insert(3).await;
@@ -267,7 +267,7 @@ fn a_write_to_a_frozen_leader_fails_soon_and_is_not_sent_again() {
 async fn write_while_the_leader_freezes(mut nodes: [Node; 3], path: &str, bytes: usize) {
     // This leaves an open connection to the leader.
     expect_success(&mut nodes[1].client, path, WRITE).await;
-    nodes[0].afflict(LastingFault::Frozen, &nodes);
+    nodes[0].inject(LastingFault::Frozen, &nodes);
     let write = format!(r#"["INSERT INTO t VALUES(3) /* {} */"]"#, "x".repeat(bytes));
     let answer = nodes[1].client.post(path, write, Duration::from_secs(15)).await.unwrap();
     assert!(answer.status == 200 && !answer.text().contains("error"), "{path}: {}", answer.text());
@@ -294,7 +294,7 @@ fn a_queued_write_that_is_stuck_on_its_way_to_a_frozen_leader_goes_to_the_next()
 fn a_write_that_reaches_the_old_leader_just_after_the_election_goes_to_the_next() {
     script::three_nodes("0..3", Conditions::default(), async |mut nodes| {
         expect_success(&mut nodes[1].client, "/db/execute", WRITE).await;
-        nodes[0].afflict(LastingFault::Frozen, &nodes);
+        nodes[0].inject(LastingFault::Frozen, &nodes);
         let write = format!(r#"["INSERT INTO t VALUES(3) /* {} */"]"#, "x".repeat(40_000));
         let mut client = nodes[1].another_client();
         let thawing = async {

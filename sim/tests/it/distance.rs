@@ -51,7 +51,7 @@ fn distant_nodes_with_slow_disks_elect_a_new_leader() {
 #[test]
 fn a_near_follower_does_not_run_against_a_distant_successor() {
     script::three_nodes("0..4", SLOW, async |nodes| {
-        nodes[2].afflict(LastingFault::SlowLinks(Duration::from_millis(FAR.round_trip_ms)), &nodes);
+        nodes[2].inject(LastingFault::SlowLinks(Duration::from_millis(FAR.round_trip_ms)), &nodes);
         let [mut leader, _near, successor] = nodes;
         sleep(Duration::from_secs(5)).await;
         let terms = leader.terms();
@@ -75,7 +75,7 @@ fn an_update_of_the_manifest_that_changes_nothing_asks_no_distant_node() {
         nodes[0].write().await;
         let leader = nodes.iter().position(Node::leads).expect("there is a leader");
         nodes[leader].wait_for_archive().await;
-        nodes[leader].afflict(LastingFault::SlowLinks(ROUND_TRIP), &nodes);
+        nodes[leader].inject(LastingFault::SlowLinks(ROUND_TRIP), &nodes);
         sleep(5 * ROUND_TRIP).await;
 
         let updates = Arc::new(Mutex::new(Vec::new()));
@@ -106,7 +106,7 @@ fn a_leader_with_a_lease_publishes_a_log_segment_without_asking_distant_nodes() 
         let settings = scene.settings(true, NAME, &json!({"history": {"every": "1s"}}));
         let mut nodes = scene.start_three(&settings, BACKUP).await;
         nodes[0].write().await;
-        nodes.iter().for_each(|node| node.afflict(LastingFault::SlowLinks(ROUND_TRIP), &nodes));
+        nodes.iter().for_each(|node| node.inject(LastingFault::SlowLinks(ROUND_TRIP), &nodes));
         let leader = nodes.iter_mut().find(|node| node.leads()).expect("there is a leader");
         leader.wait_for_archive().await;
 

@@ -168,7 +168,7 @@ fn two_removals_at_once_leave_a_voter_with_the_database() {
         };
         // The leader is paused while the requests travel, so that it reads both in the same tick.
         let pause = async {
-            leader.afflict(LastingFault::Frozen, &nodes);
+            leader.inject(LastingFault::Frozen, &nodes);
             sleep(script::LATENCY * 10).await;
             leader.thaw();
         };

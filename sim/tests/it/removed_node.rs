@@ -34,7 +34,7 @@ fn a_node_that_has_just_joined_is_not_reaped_before_its_first_answer() {
         nodes[0].flags = &["-raft-reap-read-only-node-timeout=8s"];
         form(&mut nodes[..1]).await;
         sleep(Duration::from_secs(10)).await;
-        nodes[1].afflict(LastingFault::SlowLinks(Duration::from_millis(400)), &nodes);
+        nodes[1].inject(LastingFault::SlowLinks(Duration::from_millis(400)), &nodes);
         let [leader, replica] = &mut nodes;
         replica.join(leader).await;
         sleep(Duration::from_secs(6)).await;
@@ -77,7 +77,7 @@ fn a_node_joins_again_if_the_entry_that_added_it_is_lost() {
 fn a_repeated_join_removes_no_member() {
     script::machines(["n1", "n2"], |mut nodes| async move {
         form(&mut nodes[..1]).await;
-        nodes[1].afflict(LastingFault::SlowLinks(Duration::from_millis(300)), &nodes);
+        nodes[1].inject(LastingFault::SlowLinks(Duration::from_millis(300)), &nodes);
         let [leader, joiner] = &mut nodes;
         joiner.flags = &["-join=n1:4002", "-join-interval=10s"];
         joiner.start().await;

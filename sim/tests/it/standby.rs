@@ -170,7 +170,7 @@ fn a_delay_holds_writes_back_until_the_promotion() {
 fn wrong_rows_and_damaged_pages_are_repaired_from_the_store() {
     script::with_store(SEEDS, async |scene: Scene| {
         let (mut production, mut standby) = begin(&scene, settings(&scene), FOLLOW).await;
-        standby.spoil("INSERT INTO t VALUES ('wrong')");
+        standby.corrupt("INSERT INTO t VALUES ('wrong')");
         for _ in 0..2 {
             production.write().await;
         }

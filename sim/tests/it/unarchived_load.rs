@@ -152,7 +152,7 @@ fn a_load_that_another_leader_has_aborted_leaves_no_gap() {
         let mut nodes = start(&scene).await;
         let before = nodes[0].wait_for_archive().await;
         let timeline = before.split('/').next().unwrap();
-        nodes[2].afflict(LastingFault::Frozen, &nodes);
+        nodes[2].inject(LastingFault::Frozen, &nodes);
         let [mut first, mut second, _third] = nodes;
 
         let database = large_database();

@@ -110,7 +110,7 @@ impl Source {
 
     /// Notes that this source isn't from the log of the node that runs now, so that their indexes are never compared. A
     /// recorded source needs no such note, because its runs show that. Returns whether anything has changed.
-    pub(crate) fn disown(&mut self) -> bool {
+    pub(crate) fn mark_as_of_other_log(&mut self) -> bool {
         let is_due = self.writer.is_empty() && self.history.log.stands_for(&self.cluster);
         if is_due {
             self.history.log = RunId::parse(&format!("{}other", self.cluster)).expect("these are letters and digits");

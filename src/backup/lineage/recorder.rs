@@ -137,7 +137,7 @@ impl Recorder {
         let evidence = self.gather().await?;
         let descent = self.store.archive().descent().await.ok_or(RoundError::Early)?;
         let known = &self.cache.lock().await.record;
-        let (seen, is_due) = evidence.take_up(&descent, known, &self.settings, self.is_restore_source);
+        let (seen, is_due) = evidence.reconcile(&descent, known, &self.settings, self.is_restore_source);
         Ok(is_due || known.differs_for_others(&seen, &self.store.members().identity().process()))
     }
 
@@ -240,7 +240,7 @@ impl Recorder {
             cache.version = evidence.version.clone().or(version);
             let descent = archive.descent().await.ok_or(RoundError::Early)?;
             (cache.record, cache.is_due) =
-                evidence.take_up(&descent, &cache.record, &self.settings, self.is_restore_source);
+                evidence.reconcile(&descent, &cache.record, &self.settings, self.is_restore_source);
             cache.term = term;
         }
         let descent = archive.descent().await.ok_or(RoundError::Early)?;

@@ -120,7 +120,7 @@ impl Restore {
                 for warning in recovered.warnings.iter().chain(&recovered.loss) {
                     tracing::warn!("recovery (auto-restore): {warning}");
                 }
-                self.bequeath(&attempt, &mut recovered);
+                self.keep_for_archiver(&attempt, &mut recovered);
                 self.recovered.send_replace(Some(recovered.clone()));
                 match attempt.install(&recovered.path, recovered.provenance, &recovered.origin).await {
                     Ok(()) => {
@@ -221,7 +221,7 @@ impl Restore {
     }
 
     /// Leaves the downloaded base backup to the archiver. Without it, the first base backup just takes longer.
-    fn bequeath(&self, attempt: &Attempt, recovered: &mut Recovered) {
+    fn keep_for_archiver(&self, attempt: &Attempt, recovered: &mut Recovered) {
         let past = self.store.archive().recent_past().clone();
         let downloaded = recovered.downloaded.take().and_then(Arc::into_inner).zip(recovered.file.replayed.take());
         let last = downloaded.filter(|_| self.store.archive().is_wanted()).and_then(|(downloaded, replayed)| {

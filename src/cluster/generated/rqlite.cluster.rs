@@ -213,7 +213,7 @@ pub struct Description {
     /// The oldest state that the node keeps for time-travel queries, if it keeps any.
     #[prost(message, optional, tag = "7")]
     pub recent_past: ::core::option::Option<RecentPast>,
-    /// Whether the node can't vouch for `members`: it doesn't lead, or its last change of members isn't committed.
+    /// Whether the node can't confirm `members`: it doesn't lead, or its last change of members isn't committed.
     #[prost(bool, tag = "8")]
     pub is_membership_unconfirmed: bool,
     /// If the cluster begins with a recovery: what a follower that lacks the database waits for.

@@ -240,7 +240,7 @@ impl Layout {
         for (at, cell) in row.cells.iter_mut().enumerate().filter(|(_, cell)| may_change(cell) && !cell.is_blank()) {
             let is_marked = || self.marks_texts && (are_needless(&cell.text) || self.quoted_names.contains(&at));
             cell.form = match cell.form {
-                // The user's option outranks the file's quotes.
+                // The user's option overrides the file's quotes.
                 Form::Plain | Form::Quoted | Form::Label if options.nulls.iter().any(|null| null == cell.bare()) => {
                     Form::Null
                 }

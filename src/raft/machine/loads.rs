@@ -38,7 +38,7 @@ impl Machine {
 
     /// Records that this process has given up the load `load_id`. If the load is still open, it counts as
     /// [foreign](Self::foreign_load) from now on.
-    pub fn disown_load(&mut self, load_id: u64) {
+    pub fn abandon_load(&mut self, load_id: u64) {
         if let Some(load) = self.load.as_mut().filter(|load| load.id == load_id) {
             load.spool = None;
         }

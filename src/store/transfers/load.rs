@@ -387,7 +387,7 @@ impl Loads {
     }
 
     /// Proposes the entry that commits or aborts a load. If that fails, for example in a moment without a quorum, the
-    /// load may still be open, and would block all later loads. This process then disowns the load, so that the
+    /// load may still be open, and would block all later loads. This process then abandons the load, so that the
     /// leader's periodic check aborts it (`src/store/leadership/leader.rs`).
     async fn propose_end(
         &self,
@@ -399,7 +399,7 @@ impl Loads {
         let sender = Sender { term, ..self.author.as_ref().into() };
         let proposed = self.proposer.propose_for(sender, kind, limits).await;
         if proposed.is_err() {
-            self.core.raft.machine.call(move |machine| machine.disown_load(load_id)).await;
+            self.core.raft.machine.call(move |machine| machine.abandon_load(load_id)).await;
         }
         proposed
     }

@@ -14,14 +14,14 @@ const LEFT_OUT: &str = "leaves it out, so there could be two clusters";
 
 /// What was in the way at some moment between a node's signal and its end.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Hindrances {
+pub struct StopFaults {
     /// There was no other voter, or a fault of any machine or of the network.
     pub of_successor: bool,
     /// There was a fault of the object store, or of the node's own machine.
     pub of_upload: bool,
 }
 
-impl Hindrances {
+impl StopFaults {
     /// Whether the node may end with the `reason` that the log archive lacks writes. It needs either a successor or the
     /// object store, and only the last leader uploads.
     ///
@@ -107,7 +107,7 @@ mod tests {
     #[test]
     fn a_stop_may_leave_writes_behind_only_for_a_reason_that_is_true() {
         let reasons = ["no leader has uploaded them", "the store hasn't taken them in time"];
-        let explained = |of_successor, of_upload| reasons.map(|it| Hindrances { of_successor, of_upload }.explain(it));
+        let explained = |of_successor, of_upload| reasons.map(|it| StopFaults { of_successor, of_upload }.explain(it));
         assert_eq!(explained(false, false), [false, false]);
         assert_eq!(explained(false, true), [false, false]);
         assert_eq!(explained(true, false), [true, false]);

@@ -10,8 +10,8 @@ use super::{DATA, Machine};
 
 impl Machine {
     /// Runs `sql` on this node alone, so that its data differs from that of the others.
-    pub fn spoil(&self, sql: &'static str) {
-        self.state().spoil = Some(sql);
+    pub fn corrupt(&self, sql: &'static str) {
+        self.state().corrupting_sql = Some(sql);
     }
 
     /// Flips a bit in the database file whose name ends in `suffix`. `millionths` is the position of the bit, in
@@ -32,10 +32,10 @@ impl Machine {
         self.disk.misdirect(&Path::new(DATA).join("db/"), after);
     }
 
-    /// Whether the change of [`Machine::spoil`] is still to come, or is still in the node's data.
-    pub fn is_spoiled(&self) -> bool {
+    /// Whether the change of [`Machine::corrupt`] is still to come, or is still in the node's data.
+    pub fn is_or_will_be_corrupt(&self) -> bool {
         let state = self.state();
-        state.spoil.is_some() || state.is_corrupted
+        state.corrupting_sql.is_some() || state.is_corrupted
     }
 
     /// Flips a bit in the middle of the main file.

@@ -19,10 +19,10 @@ use crate::world::clock;
 use crate::world::trace::{HASH_START, fold};
 
 impl Machine {
-    /// Runs the SQL of [`Machine::spoil`] if that is due. Returns whether the node's data is deliberately corrupt.
+    /// Runs the SQL of [`Machine::corrupt`] if that is due. Returns whether the node's data is deliberately corrupt.
     fn is_corrupted(&self, entry: &Look<'_>) -> bool {
         // Wait until no transaction is open. Otherwise a rollback of that transaction could revert the corruption.
-        let sql = self.state().spoil.take_if(|_| entry.connection.is_autocommit());
+        let sql = self.state().corrupting_sql.take_if(|_| entry.connection.is_autocommit());
         if let Some(sql) = sql {
             self.shared.trace.line(format_args!("{} is corrupted after {}", self.name, entry.index));
             let changed = self.disk.undisturbed(|| entry.connection.execute_batch(sql));

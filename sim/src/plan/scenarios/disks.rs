@@ -85,8 +85,8 @@ pub const ALL: &[Scenario] = &[
         name: "f29_a_database_that_differs_is_found",
         workload: COMPARED,
         steps: &[
-            Wait(3_000), WRITTEN, Spoil(Follower, HAS_OTHER_HEADER), DIFFERENT, TAKEN_OVER, WRITTEN, Wait(3_000),
-            Spoil(Leader, HAS_OTHER_HEADER), DIFFERENT, TAKEN_OVER, WRITTEN, Wait(3_000), Kill(Everyone), Start(Everyone), WRITTEN,
+            Wait(3_000), WRITTEN, Corrupt(Follower, HAS_OTHER_HEADER), DIFFERENT, TAKEN_OVER, WRITTEN, Wait(3_000),
+            Corrupt(Leader, HAS_OTHER_HEADER), DIFFERENT, TAKEN_OVER, WRITTEN, Wait(3_000), Kill(Everyone), Start(Everyone), WRITTEN,
             Wait(2_000),
         ],
         ..BASE
@@ -97,7 +97,7 @@ pub const ALL: &[Scenario] = &[
         name: "f29_another_result_is_found",
         workload: COMPARED,
         steps: &[
-            Wait(3_000), WRITTEN, Spoil(Follower, COMPUTES_MORE), DIFFERENT, Kill(Same), Wait(300), Start(Same), TAKEN_OVER,
+            Wait(3_000), WRITTEN, Corrupt(Follower, COMPUTES_MORE), DIFFERENT, Kill(Same), Wait(300), Start(Same), TAKEN_OVER,
             WRITTEN, Wait(3_000),
         ],
         ..BASE

@@ -53,12 +53,12 @@ impl Exercises<'_> {
 
     /// Changes the data of a follower behind its back. The comparison of the nodes must get it repaired.
     pub(super) async fn let_a_node_differ(&self, follower: &Machine) -> Checked {
-        follower.spoil("PRAGMA user_version=424242");
+        follower.corrupt("PRAGMA user_version=424242");
         self.write(follower).await?;
         let violation = format!("repair: {} keeps data that differs from that of the others", follower.name());
         wait_until(&violation, async || {
             let _ = self.client_of(self.leader()).post("/attest", "", CALL_TIMEOUT).await;
-            !follower.is_spoiled() && self.is_ready(follower).await
+            !follower.is_or_will_be_corrupt() && self.is_ready(follower).await
         })
         .await?;
         self.note(Event::DifferentNodeRepaired);

@@ -66,7 +66,7 @@ impl File for SimFile {
             fail(failure)?;
             let length = state.file(self.inode)?.now.read(buffer, offset);
             if !state.is_harness_reading() {
-                state.inode(self.inode).rot.spoil(&mut buffer[..length], offset);
+                state.inode(self.inode).rot.corrupt(&mut buffer[..length], offset);
             }
             Ok(length)
         })
@@ -89,7 +89,7 @@ impl File for SimFile {
             }
             let old = state.take_misdirection(self.inode, path, offset, length);
             state.file(self.inode)?.write(bytes, offset);
-            state.inode(self.inode).rot.mend(offset, offset + length as u64);
+            state.inode(self.inode).rot.clear(offset, offset + length as u64);
             if let Some(old) = old {
                 state.misdirect(self.inode, &old, bytes, offset);
             }
@@ -118,7 +118,7 @@ impl File for SimFile {
         self.operate(Operation::Name, format_args!("set-len {} {length}", self.path), |state, failure| {
             fail(failure)?;
             state.file(self.inode)?.set_len(length);
-            state.inode(self.inode).rot.mend(length, u64::MAX);
+            state.inode(self.inode).rot.clear(length, u64::MAX);
             Ok(())
         })
     }

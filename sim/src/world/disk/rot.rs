@@ -25,7 +25,7 @@ impl DiskState {
         self.misdirection = None;
         let mut old = vec![0; length];
         self.file(inode).ok()?.now.read(&mut old, offset);
-        self.inode(inode).rot.spoil(&mut old, offset);
+        self.inode(inode).rot.corrupt(&mut old, offset);
         Some(old)
     }
 
@@ -82,7 +82,7 @@ impl SimDisk {
         let mut seen = right.clone();
         let mut state = self.state();
         let inode = state.find(path).expect("the file was just read");
-        state.inode(inode).rot.spoil(&mut seen, 0);
+        state.inode(inode).rot.corrupt(&mut seen, 0);
         seen != right
     }
 

@@ -8,14 +8,14 @@ pub struct Rot(BTreeMap<u64, u8>);
 
 impl Rot {
     /// Changes `bytes`, which were read at `offset`, into what the node sees.
-    pub fn spoil(&self, bytes: &mut [u8], offset: u64) {
+    pub fn corrupt(&self, bytes: &mut [u8], offset: u64) {
         for (at, byte) in self.0.range(offset..offset + bytes.len() as u64) {
             bytes[(at - offset) as usize] = *byte;
         }
     }
 
     /// Forgets the wrong bytes from `start` up to `end`, because they were overwritten or cut off.
-    pub fn mend(&mut self, start: u64, end: u64) {
+    pub fn clear(&mut self, start: u64, end: u64) {
         self.0.retain(|at, _| !(start..end).contains(at));
     }
 

@@ -159,7 +159,7 @@ impl Node {
     }
 
     /// Gives this node, one of `all`, a fault that doesn't end.
-    pub fn afflict(&self, fault: LastingFault, all: &[Self]) {
+    pub fn inject(&self, fault: LastingFault, all: &[Self]) {
         let machines: Vec<Machine> = all.iter().map(|node| node.machine.clone()).collect();
         fault.begin(&self.machine, &machines, &self.shared);
     }

@@ -286,8 +286,8 @@ impl Node {
     }
 
     /// Runs `sql` on this node alone, after its next entry.
-    pub fn spoil(&self, sql: &'static str) {
-        self.machine.spoil(sql);
+    pub fn corrupt(&self, sql: &'static str) {
+        self.machine.corrupt(sql);
     }
 
     pub fn damage_a_page(&self) {

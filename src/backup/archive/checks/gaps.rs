@@ -193,7 +193,7 @@ impl Archiver {
                 tracing::error!("the base backup of {} that was kept is lost: {fault}", rfc3339(Some(time)));
             }
         }
-        // The span after the newest base backup is checked first. A gap there is mended by a new base backup, which
+        // The span after the newest base backup is checked first. A gap there is repaired by a new base backup, which
         // must not wait until all older spans of a long timeline have been checked.
         self.check_spans(&bucket, &timeline, timeline.bases.len().saturating_sub(1), watch).await?;
         let Some(older) = older else { return Ok(0) };
@@ -323,7 +323,7 @@ impl GapWatch {
         self.fully_checked_at.is_some()
     }
 
-    /// Whether the span at `index` may be broken or mended without that having been reported.
+    /// Whether the span at `index` may be broken or repaired without that having been reported.
     fn is_in_doubt(&self, index: u64) -> bool {
         let is_faulty = self.faults.contains_key(&index);
         self.spans.get(&index).map_or(is_faulty || self.suspects.contains(&index), |span| span.is_faulty != is_faulty)

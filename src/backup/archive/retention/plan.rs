@@ -92,7 +92,7 @@ impl Plan {
         }
     }
 
-    /// Returns the wanted base backups that the plan would deprive of their root, their pages or their log.
+    /// Returns the wanted base backups whose root, pages or log the plan would remove.
     pub(super) fn losses<'a>(&self, survey: &'a Survey) -> Vec<&'a str> {
         let mut losses = Vec::new();
         for (timeline, planned) in survey.timelines.iter().zip(&self.timelines) {

@@ -222,10 +222,10 @@ impl Archiver {
         let Some(ours) = self.store.archive().entry(last.index).await? else { return Ok(false) };
         if ours != last {
             let place = place_of(&at.timeline)?;
-            let disown: Change<'_> = &|record, leader| {
-                Ok(record.position(&leader.cluster, &place).is_some_and(|at| record.sources[at].disown()))
+            let mark: Change<'_> = &|record, leader| {
+                Ok(record.position(&leader.cluster, &place).is_some_and(|at| record.sources[at].mark_as_of_other_log()))
             };
-            self.recorder.update(disown).await?;
+            self.recorder.update(mark).await?;
         }
         Ok(ours == last)
     }

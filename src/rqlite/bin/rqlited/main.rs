@@ -133,7 +133,7 @@ fn serve(config: Config, arguments: Vec<OsString>, stop: watch::Sender<bool>, lo
     tracing::info!("rqlited starting, release {release} (Rust, compatible with rqlite {replaced}), SQLite {sqlite}");
     let shown: Vec<String> = arguments.iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
     tracing::info!("launch command: rqlited {}", secret::command_line(&shown).join(" "));
-    for warning in config::doors::open_doors(&config) {
+    for warning in config::exposure::warnings(&config) {
         tracing::warn!("{warning}");
     }
 

@@ -22,7 +22,7 @@ impl Record {
 impl Evidence {
     /// Returns the record with which a leader of this `descent` goes on, and whether it has to be stored. `previous` is
     /// the record that it has had so far. `is_restore_source` says that it was to start from this location.
-    pub(super) fn take_up(
+    pub(super) fn reconcile(
         &self,
         descent: &Descent,
         previous: &Record,
@@ -50,7 +50,7 @@ impl Evidence {
             if source.cluster == *cluster {
                 is_known |= at < self.recorded || source.found.is_some();
                 if self.is_of_other_log(source, descent, &leader) {
-                    source.disown();
+                    source.mark_as_of_other_log();
                 }
                 if settings.adopt && source.writer.is_empty() && source.place == Place::Backups {
                     record.adopters.insert(cluster.clone());

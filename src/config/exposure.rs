@@ -7,7 +7,7 @@ use rqlite_base::go::split_host_port;
 
 /// Returns a warning for each way in which the configuration allows unauthorised access. A node without users that
 /// listens only on loopback gets no warning, because such a node is meant to be open.
-pub fn open_doors(config: &Config) -> Vec<String> {
+pub fn warnings(config: &Config) -> Vec<String> {
     let Config { http_addr, raft_addr, .. } = config;
     let has_users = config.auth.is_some();
     let only_known_clients = config.http_tls.as_ref().is_some_and(|tls| tls.verify_client);
@@ -81,7 +81,7 @@ mod tests {
         fn check(flags: &str, want: &[&str]) {
             let arguments: Vec<String> = flags.split_whitespace().chain(["d"]).map(String::from).collect();
             let Outcome::Run(config) = parse(&arguments, Path::new("/")) else { panic!("{flags}") };
-            let warnings = open_doors(&config);
+            let warnings = warnings(&config);
             assert!(
                 warnings.len() == want.len() && warnings.iter().zip(want).all(|(warning, want)| warning.contains(want)),
                 "{warnings:?}"
