@@ -182,6 +182,12 @@ impl Ancestor {
         Self { range, last: u64::MAX, is_recovered: false, restored_at: None, taken_at: None, replaced_at: None }
     }
 
+    /// Returns the position among `ancestors` of the timeline with the entry at `index` of the cluster's own log. That log
+    /// has several timelines if, for example, its SQLite has changed.
+    pub(crate) fn with_own_entry(ancestors: &[Self], index: u64) -> Option<usize> {
+        ancestors.iter().take_while(|ancestor| !ancestor.is_recovered && index <= ancestor.last).count().checked_sub(1)
+    }
+
     /// Whether the state after the entry at `index` belongs to the cluster's past.
     pub(crate) fn shares(&self, index: u64) -> bool {
         !self.is_recovered || index <= self.last.max(self.range.first.index)
@@ -239,6 +245,15 @@ mod tests {
             let link = Link { cluster: "cluster".into(), previous, origin: Origin::default(), restored_ms: 0 };
             assert_eq!(chosen(link, &all, second).as_deref(), want, "{second}");
         }
+    }
+
+    #[test]
+    fn an_entry_of_the_own_log_is_in_the_oldest_timeline_that_reaches_it() {
+        let ancestor = |last, is_recovered| Ancestor { last, is_recovered, ..Ancestor::whole(range("a", "", [0, 0])) };
+        let ancestors = [ancestor(u64::MAX, false), ancestor(20, false), ancestor(10, false), ancestor(99, true)];
+        let found = [21, 20, 11, 10, 1].map(|index| Ancestor::with_own_entry(&ancestors, index));
+        assert_eq!(found, [0, 1, 1, 2, 2].map(Some));
+        assert_eq!(Ancestor::with_own_entry(&ancestors[3..], 1), None);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use futures::future::BoxFuture;
 
-use super::ancestry::Ancestry;
+use super::ancestry::{Ancestor, Ancestry};
 use super::time_travel::{ARCHIVE_TIMEOUT, CopySource, PITR_OFF};
 use crate::access::store_errors::explain;
 use crate::archive::restoring::restore::{LostObjects, RecoveryPoint};
@@ -31,18 +31,21 @@ impl CopySource {
         let own = self.store.log().applied_end().timeline;
         let read = Ancestry::read(http, location, &self.store).await;
         let (bucket, Ancestry { ancestors, .. }) = read.map_err(|error| explain(location, error.into()).to_string())?;
-        let name = next.timeline.as_ref().unwrap_or(&own);
-        let at = ancestors.iter().position(|ancestor| ancestor.range.timeline.name == *name);
-        let at = at.ok_or_else(|| format!("the log archive doesn't lead from timeline {name} to this database"))?;
+        let at = match &next.timeline {
+            Some(name) => ancestors.iter().position(|ancestor| ancestor.range.timeline.name == *name),
+            None => Ancestor::with_own_entry(&ancestors, next.index),
+        };
+        let at = at.ok_or("the log archive doesn't lead from this write to the present database")?;
         let ancestor = &ancestors[at];
-        let Range { base, first, .. } = &ancestor.range;
+        let Range { timeline, base, first, .. } = &ancestor.range;
         if (base.changed + 1..=first.index).contains(&next.index) {
             // The first base backup ends with entries that have changed nothing.
             return Ok(NextEntry { index: first.index + 1, ..next });
         }
-        let end = ancestor.range.last.index.min(if next.timeline.is_none() { last } else { ancestor.last });
+        let wanted = if next.timeline.is_none() { last.min(ancestor.last) } else { ancestor.last };
+        let end = wanted.min(ancestor.range.last.index);
         if next.index <= end {
-            let point = RecoveryPoint::Entry { timeline: name.clone(), index: end };
+            let point = RecoveryPoint::Entry { timeline: timeline.name.clone(), index: end };
             let (bucket, lost) = (bucket.into(), LostObjects::default());
             let restored = self.restore(&bucket, &ancestor.range, &point, &lost, &mut |_: &str| ()).await;
             let reached = restored.map_err(|error| error.to_string())?.1.index;
@@ -50,15 +53,12 @@ impl CopySource {
                 return Ok(NextEntry::after(next.timeline, reached, end));
             }
         }
-        Ok(match at.checked_sub(1).map(|at| &ancestors[at].range) {
-            // The entries that the archive lacks up to `last` have changed nothing.
-            None if next.timeline.is_none() => NextEntry { timeline: None, index: last + 1 },
-            // The cluster's own timeline hasn't begun yet.
-            None => NextEntry { timeline: None, index: if ancestor.is_recovered { 1 } else { end + 1 } },
-            Some(successor) => NextEntry {
-                timeline: Some(successor.timeline.name.clone()).filter(|name| *name != own),
-                index: successor.first.index + 1,
-            },
+        // The entries that the archive lacks up to `wanted` have changed nothing.
+        let successor = at.checked_sub(1).map(|at| &ancestors[at].range);
+        Ok(NextEntry {
+            timeline: next.timeline.and(successor.map(|it| it.timeline.name.clone())).filter(|name| *name != own),
+            // The log of a recovered cluster has indexes of its own.
+            index: 1 + if ancestor.is_recovered { successor.map_or(0, |it| it.first.index) } else { wanted },
         })
     }
 }

@@ -403,6 +403,11 @@ impl CopySource {
         }
         let read = Ancestry::read(http, location, &self.store).await;
         let (bucket, Ancestry { ancestors, all }) = read.map_err(|error| failed(explain(location, error.into())))?;
+        if let Some(index) = index
+            && let Some(at) = Ancestor::with_own_entry(&ancestors, index)
+        {
+            candidates.push(RecoveryPoint::Entry { timeline: ancestors[at].range.timeline.name.clone(), index });
+        }
         let own = if self.is_named { all.iter().cloned().map(Ancestor::whole).collect() } else { ancestors };
         for candidate in &candidates {
             if let Some((ancestor, point)) = own.iter().find_map(|ancestor| Some((ancestor, ancestor.find(candidate)?)))

@@ -11,14 +11,22 @@ use rusqlite::ffi;
 use super::rules::{RULES, RULES_VERSION};
 use crate::binding::extensions;
 
+/// The marker that precedes the checksum of the extensions in a fingerprint.
+const EXTENSIONS: &str = " extensions ";
+
 /// Returns this program's SQLite fingerprint: SQLite's source and options, the version of our own rules, and the
 /// extensions. The cluster's fingerprint is replicated state.
 pub fn sqlite_fingerprint() -> String {
     // SAFETY: a static string.
     let source = unsafe { CStr::from_ptr(ffi::sqlite3_sourceid()) }.to_string_lossy();
     let options = crc32c::crc32c(compile_options().join(" ").as_bytes());
-    let extensions = extensions::checksum().map_or(String::new(), |sum| format!(" extensions {sum:08x}"));
+    let extensions = extensions::checksum().map_or(String::new(), |sum| format!("{EXTENSIONS}{sum:08x}"));
     format!("{source} options {options:08x}{RULES}{RULES_VERSION}{extensions}")
+}
+
+/// Returns the checksum of the extensions that `fingerprint` names; `None` if it names none.
+pub fn extensions(fingerprint: &str) -> Option<&str> {
+    fingerprint.split_once(EXTENSIONS).map(|(_, sum)| sum)
 }
 
 /// Returns SQLite's compile-time options, sorted.

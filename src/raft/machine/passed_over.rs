@@ -36,6 +36,7 @@ use crate::types::{Entry, LogId};
 use rqlite_base::world::Event;
 use rqlite_db::command::{self, Command, Kind, Recompute, Settings};
 use rqlite_db::database::Fault;
+use rqlite_db::fingerprint::extensions;
 
 /// The skipped entries: those after the last applied entry, up to `last`.
 #[derive(Debug)]
@@ -198,7 +199,10 @@ impl Machine {
         }
         let index = entry.log_id.index;
         let agreed = &self.applied.fingerprint;
-        let is_ours = agreed.is_empty() || *agreed == self.fingerprint || index <= self.recomputes_until;
+        // A replay may pass an upgrade of SQLite. Nobody compares its results, but it needs the same extensions.
+        let is_replayed = || self.request_file.is_none() && extensions(agreed) == extensions(&self.fingerprint);
+        let is_ours =
+            agreed.is_empty() || *agreed == self.fingerprint || index <= self.recomputes_until || is_replayed();
         if (is_ours || self.applied.skipped.contains(&index)) && !command::chooses_database(&payload.0) {
             return true;
         }
@@ -316,6 +320,18 @@ mod tests {
         machine.apply_missing(&entries[1..]).unwrap();
         assert!(machine.passed_over.is_none());
         assert_eq!(machine.last_index(), Some(5));
+    }
+
+    #[test]
+    fn a_replay_applies_the_entries_of_another_sqlite_unless_it_lacks_their_extensions() {
+        for (fingerprint, is_applied) in [("old", true), ("old extensions 0badcafe", false)] {
+            let (mut machine, _directory) = machine();
+            machine.request_file = None;
+            let old = Settings { fingerprint: Some(fingerprint.into()), ..Settings::default() };
+            machine.apply(entry(1, Kind::Settings(old)), false).unwrap();
+            let response = machine.apply(entry(2, execute("CREATE TABLE t(v)")), false).unwrap();
+            assert_eq!(response != Response::PassedOver, is_applied, "{fingerprint}");
+        }
     }
 
     #[test]

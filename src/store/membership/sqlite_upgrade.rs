@@ -24,7 +24,6 @@ use super::members::{Member, Members};
 use crate::leadership::role::Leadership;
 use crate::lifecycle::core::Core;
 use crate::past::archive::Archive;
-use crate::past::replay::extensions;
 use crate::statements::proposer::Proposer;
 use crate::upkeep::damage::Damage;
 use crate::upkeep::sharing::Sharing;
@@ -32,6 +31,7 @@ use crate::{Error, Store};
 use rqlite_base::format_version::OLDEST;
 use rqlite_base::world::Event;
 use rqlite_db::command::{Kind, Recompute, Settings};
+use rqlite_db::fingerprint::extensions;
 use rqlite_raft::observed::Observed;
 
 /// How often a leader checks the versions of the others.

@@ -12,6 +12,7 @@ use rqlite_db::changes::Change;
 use rqlite_db::connection::Connection;
 use rqlite_db::database::{Fault, Paths};
 use rqlite_db::digest::digest;
+use rqlite_db::fingerprint::extensions;
 use rqlite_db::past::DatabaseFile;
 use rqlite_db::table_set::TableSet;
 use rqlite_db::{SqlError, check, fingerprint};
@@ -26,9 +27,6 @@ const BATCH_BYTES: usize = 4 << 20;
 /// The generation (the number of the main file) that the base backup gets. Generation 1 is the empty database of a new
 /// machine.
 const FIRST_GENERATION: u64 = 2;
-
-/// The marker that precedes the checksum of the extensions in a fingerprint.
-const EXTENSIONS: &str = " extensions ";
 
 /// The simulation's hooks for a replay. The replayed state isn't the node's own, so it is reported as `restored`
 /// instead of `applied`, and the simulation checks it differently.
@@ -191,11 +189,6 @@ impl Replay {
             .map(|first| first.after_replay(changed))
             .unwrap_or(path.into()))
     }
-}
-
-/// Returns the checksum of the extensions that `fingerprint` names; `None` if it names none.
-pub(crate) fn extensions(fingerprint: &str) -> Option<&str> {
-    fingerprint.split_once(EXTENSIONS).map(|(_, sum)| sum)
 }
 
 /// Returns a warning for the operator if the entries after `base` were written for a different SQLite than this program
