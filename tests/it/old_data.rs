@@ -75,7 +75,7 @@ fn a_node_goes_on_with_the_data_of_an_older_version() {
             let wrong =
                 node.post("/db/execute", r#"["INSERT INTO orders(customer, price, amount) VALUES (99, 1, 1)"]"#);
             assert!(wrong.text().contains("FOREIGN KEY constraint failed"), "{what}: {}", wrong.text());
-            assert_eq!(node.status("store.level"), LATEST, "{what}");
+            eventually(&what, || node.status("store.level") == LATEST);
             // The default of streams shows only while the cluster itself ignores foreign keys. If an upgrade changed it,
             // the statements of existing applications could delete more rows than before.
             node.execute("PRAGMA foreign_keys=OFF");
