@@ -4,7 +4,7 @@
 //! The findings are in a scratch database of their own, because they outlast an attempt at the undo:
 //!
 //! ```text
-//! given(row, name, write, is_own, count)   how much more often a write has given the column `name` of a row its present
+//! given(row, name, write, is_own, count)   how much more often a transaction has given the column `name` of a row its present
 //!                                          value than taken it away. `REPLACE` with the same values thus counts 0
 //! rewritten(row, name)                     the values that were last given by another write than the undone ones
 //! ```
@@ -26,13 +26,14 @@ use rqlite_db::changes::{Change, Kind, Value};
 /// The name under which the scratch database is attached.
 const LATER: &str = "later";
 
-/// A write that is replayed.
+/// A transaction that is replayed.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplayedWrite {
-    /// Grows from each write to the next.
+    /// Grows from each transaction to the next.
     pub number: i64,
-    /// Whether it is one of the writes that the undo reverts.
-    pub is_own: bool,
+    /// Whether it is one of the writes that the undo reverts. `None`: that holds for some of the queued requests in its
+    /// entry. If the requests of such entries have given a value only once, the undone one is taken to have given it.
+    pub is_own: Option<bool>,
 }
 
 impl States {
@@ -54,10 +55,12 @@ impl States {
     /// Concludes from the changes that were noted so far. Returns whether more values are rewritten than were known.
     pub fn find_rewrites(&mut self) -> Result<bool> {
         // With `max`, SQLite takes `is_own` from the last write.
-        let last = format!("SELECT row,name,is_own,max(write) FROM {LATER}.given WHERE count>0 GROUP BY row,name");
-        let has_more = self
-            .run(&format!("INSERT OR IGNORE INTO {LATER}.rewritten SELECT row,name FROM ({last}) WHERE NOT is_own"))?
-            > 0;
+        let last = format!(
+            "SELECT row,name,is_own,max(write),sum(is_own IS NULL) AS unsure FROM {LATER}.given WHERE count>0 GROUP BY row,name"
+        );
+        let has_more = self.run(&format!(
+            "INSERT OR IGNORE INTO {LATER}.rewritten SELECT row,name FROM ({last}) WHERE coalesce(NOT is_own,unsure>1)"
+        ))? > 0;
         self.has_rewrites |= has_more;
         Ok(has_more)
     }

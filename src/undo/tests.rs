@@ -684,7 +684,7 @@ fn a_value_that_is_rewritten_while_the_undo_is_planned_stays() {
     let update = |number: i64, before, after| {
         let (table, columns) = ("t".into(), vec!["v".into()]);
         let change = changes::Change { table, columns, old_row: 1, new_row: 1, before, after, ..Default::default() };
-        (ReplayedWrite { number, is_own: false }, change)
+        (ReplayedWrite { number, is_own: Some(false) }, change)
     };
     let later = [update(1, row(1), row(0)), update(2, row(0), row(1))];
     WatchedTable::note(&findings.watched_tables(&states).unwrap(), &states, &later).unwrap();

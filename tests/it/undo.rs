@@ -82,14 +82,15 @@ fn a_value_that_others_have_changed_and_then_given_again_is_a_conflict() {
     ];
     let (lock, insert) = ("UPDATE t SET v = 1", "INSERT INTO t VALUES(2, 1, 0)");
     // The write, the later ones, and whether its undo has a conflict.
-    let histories: [(&str, &[&str], bool); 9] = [
+    let histories: [(&str, &[&str], bool); 10] = [
         (lock, &["UPDATE t SET v = 0", lock], true),
         (lock, &["DELETE FROM t", "INSERT INTO t VALUES(1, 1, 0)"], true),
         (insert, &["DELETE FROM t WHERE id = 2", insert], true),
         (insert, &["UPDATE t SET other = 6", "UPDATE t SET other = 0"], true),
         (lock, &[lock, "UPDATE t SET v = 1, other = 1", "UPDATE t SET other = 0"], false),
         (lock, &["REPLACE INTO t VALUES(1, 1, 0)"], false),
-        (lock, &["UPDATE t SET v = 0; UPDATE t SET v = 1"], false),
+        (lock, &["UPDATE t SET v = 0; UPDATE t SET v = 1"], true),
+        (lock, &["BEGIN; UPDATE t SET v = 0; UPDATE t SET v = 1; COMMIT"], false),
         (lock, &["BEGIN; UPDATE t SET v = 0; ROLLBACK", insert], false),
         (insert, &["UPDATE t SET v = 1 WHERE id = 1"], false),
     ];
@@ -101,6 +102,17 @@ fn a_value_that_others_have_changed_and_then_given_again_is_a_conflict() {
         let undone = restore(&node, &format!("write={write}"));
         assert_eq!([shown["complete"] == false, undone.is_err()], [is_conflict; 2], "{table} {later:?}: {shown}");
     }
+}
+
+#[test]
+fn a_value_that_a_queued_request_in_the_same_entry_has_given_again_is_a_conflict() {
+    let node = Node::started(&["-write-queue-batch-size", "3", "-write-queue-timeout", "1m"]);
+    node.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES(1, 0), (2, 0)");
+    for (set, wait) in [("v = 1", ""), ("v = 0 WHERE id = 1", ""), ("v = 1 WHERE id = 1", "&wait")] {
+        node.post(&format!("/db/execute?queue{wait}"), json!([format!("UPDATE t SET {set}")]).to_string());
+    }
+    restore(&node, &format!("write={}.1&partial", last_write(&node)["index"])).unwrap();
+    assert_eq!(value(&node, "SELECT group_concat(v) FROM t"), "1,0");
 }
 
 #[test]

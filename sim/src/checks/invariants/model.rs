@@ -98,7 +98,6 @@ impl<'a> Model<'a> {
                 self.replica = None;
             }
             self.apply(index)?;
-            self.note_disturbed()?;
             let mark = ops::mark(&self.database.connection)?;
             let found = marks.get(&index).copied().unwrap_or(mark);
             if found != mark {
@@ -165,7 +164,8 @@ impl<'a> Model<'a> {
         let ops = self.operations.by_index.get(&index).map_or(&[][..], Vec::as_slice);
         let works = || ops.iter().map(|op| &self.operations.by_id[op].work);
         if self.operations.changes.contains_key(&index) || works().any(|work| matches!(work, Work::Undo(_))) {
-            return self.explain(index, ops.first().copied());
+            self.explain(index, ops.first().copied())?;
+            return self.note_disturbed();
         }
         let is_captured = works().all(Replica::captures);
         if !is_captured {
@@ -180,6 +180,7 @@ impl<'a> Model<'a> {
             if let Some(before) = before {
                 self.around.insert(*op, [before, self.lines()?]);
             }
+            self.note_disturbed()?;
         }
         self.deliver(index, is_captured)
     }

@@ -236,6 +236,11 @@ impl Undo {
                 Ok(Planned { report, plan: Some(plan), settler }) if rule.accepts(&report) => (report, plan, settler),
                 planned => return Ok(planned.map(|planned| UndoResult { index: None, report: planned.report })),
             };
+            if let Some(settler) = &settler
+                && let Err(error) = contained(Box::pin(self.catch_up(settler, step, &mut later))).await??
+            {
+                return Ok(Err(error));
+            }
             if let Attempt::Ended(result) =
                 self.write(step, rule, report, plan, settler.map(|it| (it, &mut later)), hold).await?
             {
@@ -266,14 +271,8 @@ impl Undo {
         let mut settlement = Bytes::new();
         if let Some((settler, later)) = settler {
             let room = ENTRY_BYTES_MAX - if let Prepared::InEntry(plan) = &prepared { plan.len() as u64 } else { 0 };
-            let settling = async {
-                if let Err(error) = self.catch_up(&settler, step, later).await? {
-                    return Ok(Err(error));
-                }
-                hold = self.lock().await;
-                self.settle(settler, step, later, path, room).await
-            };
-            let settled = contained(Box::pin(settling)).await;
+            hold = self.lock().await;
+            let settled = contained(Box::pin(self.settle(settler, step, later, path, room))).await;
             let ending = match settled.unwrap_or_else(|panicked| Err(panicked.into())) {
                 Ok(Ok(Settlement::Unchanged)) => None,
                 Ok(Ok(Settlement::Revised(revised, Some(bytes)))) if rule.accepts(&revised) => {

@@ -1,9 +1,11 @@
 //! Replays the writes that have followed the undone one, to find the values that they have changed and then changed back
 //! (`docs/design/undo.md#what-states-cant-show`).
 
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 
 use super::{Undo, UndoStep};
 use crate::Error;
@@ -15,13 +17,10 @@ use crate::past::watching::Watcher;
 use rqlite_base::world::Lane;
 use rqlite_db::changes::Change;
 use rqlite_db::command::selection::Selection;
-use rqlite_db::command::undone::Undone;
+use rqlite_db::command::undone::{RequestPosition, Undone, Writes};
 use rqlite_db::command::writes::{Origin, Write};
 use rqlite_db::temporary::TemporaryFile;
 use rqlite_undo::{self as undo, Findings, ReplayedWrite, States, WatchedTable};
-
-/// Indexes begin again after a recovery, so writes are numbered by their replay, and by these bits of their index.
-const INDEX_BITS: u32 = 44;
 
 /// The entry with which a replay of the cluster's past goes on.
 #[derive(Clone, Debug, PartialEq)]
@@ -43,8 +42,16 @@ pub(super) struct LaterWrites {
     /// The file with the findings.
     pub file: Arc<TemporaryFile>,
     next: NextEntry,
-    /// The number of replays so far.
-    replays: i64,
+    progress: Arc<Mutex<Progress>>,
+}
+
+/// The last transaction whose changes were noted.
+#[derive(Default)]
+struct Progress {
+    /// The index of its entry, and its number in that entry.
+    position: (u64, u32),
+    /// How many transactions there were up to it. Unlike the index, this doesn't begin again after a recovery.
+    count: i64,
 }
 
 /// What the planner keeps on its lane. The fields are dropped in this order, so the files are closed before they are
@@ -66,13 +73,17 @@ impl LaterWrites {
 impl Undo {
     pub(super) fn later_writes(&self, step: &UndoStep) -> LaterWrites {
         let writes = step.undone.as_ref().map(|undone| &undone.writes);
-        // If only some writes of a range are undone, the others in that range are later writes too.
-        let is_narrowed = step.before.narrowed.is_some();
+        // Other writes may also lie within a narrowed range, and in an entry that queued requests share.
+        let first = |writes: &Writes| match writes.last.request {
+            _ if step.before.narrowed.is_some() => writes.first.index,
+            Some(_) => writes.last.index,
+            None => writes.last.index + 1,
+        };
         let next = NextEntry {
             timeline: writes.and_then(|writes| writes.timeline.as_deref().map(TimelineId::from)),
-            index: writes.map_or(0, |writes| if is_narrowed { writes.first.index } else { writes.last.index + 1 }),
+            index: writes.map_or(0, first),
         };
-        LaterWrites { file: Arc::new(self.core.temporaries.file("upload")), next, replays: 0 }
+        LaterWrites { file: Arc::new(self.core.temporaries.file("upload")), next, progress: Arc::default() }
     }
 
     /// Replays the `later` writes up to the entry `last`, for the states on `lane`. Returns whether they have rewritten
@@ -94,12 +105,11 @@ impl Undo {
                 .filter(|own| own.timeline.as_deref() == next.timeline.as_deref());
             let watcher = Noting {
                 lane: lane.clone(),
-                last_own: own.map_or(0, |own| own.last.index),
+                range: own.map(|own| own.bounds()).map(|[first, last]| first..=last),
                 selection: step.selection.clone(),
                 reverted: self.core.observed.get().applied.undos.reverted(next.timeline.as_deref()),
-                first_number: later.replays << INDEX_BITS,
+                progress: later.progress.clone(),
             };
-            later.replays += 1;
             let watch = Watch { first: next.index, watcher: Arc::new(watcher) };
             later.next = self.replay_stretch(next, last, watch, archive).await.map_err(|why| {
                 undo::Error::Refused(format!(
@@ -142,40 +152,55 @@ impl NextEntry {
 /// Passes the changes of one replay to the planner.
 struct Noting {
     lane: Lane<Option<OpenStates>>,
-    /// The writes that the undo reverts: up to this index, those that `selection` selects.
-    last_own: u64,
+    /// The undo reverts the requests in this range that `selection` selects. `None`: they are in another timeline.
+    range: Option<RangeInclusive<RequestPosition>>,
     selection: Selection,
     /// The writes that other undos have taken back.
     reverted: Vec<Undone>,
-    /// The [`ReplayedWrite::number`] of an entry is its index plus this.
-    first_number: i64,
+    progress: Arc<Mutex<Progress>>,
 }
 
 impl Noting {
-    /// Whether the undo reverts `entry`. `None` if the entry has given no values of its own: it is an undo, or was undone.
-    fn is_own(&self, entry: &Archived) -> Option<bool> {
-        let command = entry.command.as_deref()?;
-        if entry.index <= self.last_own && self.selection.requests(command).is_ok_and(|each| each.contains(&true)) {
-            return Some(true);
+    /// Describes a transaction of `entry`, except for its number. Returns `None` if the entry has given no values of its
+    /// own: it is an undo, or was undone.
+    fn describe(&self, &Archived { index, ref command, .. }: &Archived) -> Option<ReplayedWrite> {
+        let command = command.as_deref()?;
+        let mut own = Vec::new();
+        if let Some(range) = self.range.as_ref().filter(|range| index <= range.end().index) {
+            let selected = (1..).zip(self.selection.requests(command).unwrap_or_default());
+            own.extend(selected.map(|(request, is_it)| is_it && range.contains(&RequestPosition { index, request })));
         }
-        let whole = Undone::entry(entry.index);
+        if own.contains(&true) {
+            return Some(ReplayedWrite { number: 0, is_own: (!own.contains(&false)).then_some(true) });
+        }
+        let whole = Undone::entry(index);
         let is_undone = self.reverted.iter().any(|undone| undone.covers(&whole));
-        (!is_undone && Write::of(command)?.origin != Origin::Undo).then_some(false)
+        (!is_undone && Write::of(command)?.origin != Origin::Undo)
+            .then_some(ReplayedWrite { number: 0, is_own: Some(false) })
+    }
+
+    /// Gives each change its transaction, and leaves out those that don't count.
+    fn attribute(&self, entries: &[Archived], changes: Vec<Change>) -> Vec<(ReplayedWrite, Change)> {
+        let mut progress = self.progress.lock();
+        let mut described: Option<(u64, Option<ReplayedWrite>)> = None;
+        let mut attributed = Vec::new();
+        for change in changes {
+            let position = (change.index, change.transaction);
+            if position != progress.position {
+                *progress = Progress { position, count: progress.count + 1 };
+            }
+            described.take_if(|(index, _)| *index != change.index);
+            let entry = &entries[(change.index - entries[0].index) as usize];
+            let (_, write) = described.get_or_insert_with(|| (entry.index, self.describe(entry)));
+            attributed.extend(write.map(|write| (ReplayedWrite { number: progress.count, ..write }, change)));
+        }
+        attributed
     }
 }
 
 impl Watcher for Noting {
     fn see<'a>(&'a self, entries: &'a [Archived], changes: Vec<Change>) -> BoxFuture<'a, Result<(), Error>> {
-        let mut noted = Vec::new();
-        let mut current: Option<(u64, Option<ReplayedWrite>)> = None;
-        for change in changes {
-            if current.is_none_or(|(index, _)| index != change.index) {
-                let entry = &entries[(change.index - entries[0].index) as usize];
-                let number = self.first_number + change.index as i64;
-                current = Some((change.index, self.is_own(entry).map(|is_own| ReplayedWrite { number, is_own })));
-            }
-            noted.extend(current.and_then(|(_, write)| write).map(|write| (write, change)));
-        }
+        let noted = self.attribute(entries, changes);
         Box::pin(async move {
             let noting = self.lane.call(move |open| {
                 let OpenStates { states, watched, .. } = open.as_ref().expect("the states are open");

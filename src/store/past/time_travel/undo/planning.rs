@@ -111,7 +111,8 @@ impl Undo {
         Ok(planning.await)
     }
 
-    /// Replays what was written during the planning, so that little is left to replay under the write lock.
+    /// Replays what was written during the planning, so that little is left to replay under the write lock. The plan
+    /// must not be staged yet, because an open load holds up checkpoints.
     pub(super) async fn catch_up(
         &self,
         settler: &Settler,
