@@ -9,6 +9,8 @@ pub struct QueryString {
     text: String,
     /// Three offsets in `text` for each pair: the start of the name, the start of the value, and the end of the value.
     pairs: Vec<[usize; 3]>,
+    /// The [`length_bit`] of each name. A request is asked for dozens of parameters, and lacks nearly all of them.
+    lengths: u64,
 }
 
 /// Why a query string is refused. The client gets a plain 400 with this text.
@@ -51,7 +53,8 @@ impl QueryString {
                 pairs.push([start, middle, bytes.len()]);
             }
         }
-        let query = Self { text: String::from_utf8(bytes).expect("each part is UTF-8"), pairs };
+        let lengths = pairs.iter().fold(0, |bits, [start, middle, _]| bits | length_bit(middle - start));
+        let query = Self { text: String::from_utf8(bytes).expect("each part is UTF-8"), pairs, lengths };
         if query.has("freshness_strict") && !query.has("freshness") {
             return Err(Error::StrictWithoutFreshness);
         }
@@ -71,6 +74,11 @@ impl QueryString {
     /// Returns the first value of a parameter.
     #[inline]
     pub(crate) fn get(&self, name: &str) -> Option<&str> {
+        if self.lengths & length_bit(name.len()) == 0 { None } else { self.find(name) }
+    }
+
+    #[inline(never)]
+    fn find(&self, name: &str) -> Option<&str> {
         let is_named =
             |&&[start, middle, _]: &&[usize; 3]| middle - start == name.len() && self.text[start..middle] == *name;
         self.pairs.iter().find(is_named).map(|&[_, middle, end]| &self.text[middle..end])
@@ -79,6 +87,10 @@ impl QueryString {
     pub(crate) fn has(&self, name: &str) -> bool {
         self.get(name).is_some()
     }
+}
+
+fn length_bit(length: usize) -> u64 {
+    1 << (length % 64)
 }
 
 /// Moves a name or a value from `rest` to `output`, and decodes percent escapes and `+`. Bytes that aren't valid UTF-8
