@@ -2,7 +2,8 @@
 //! encoding are an error that names their line.
 //!
 //! A byte-order mark names the encoding. A text without one is UTF-8 if it is valid as that. For any other text,
-//! `chardetng` guesses a code page, and the caller has to tell the user about the guess.
+//! `chardetng` guesses a code page, and the caller has to tell the user about the guess. A text with parts in UTF-8 is
+//! refused, because any guess would spoil those.
 
 use std::borrow::Cow;
 use std::io::{self, BufRead, BufReader, Read, Seek};
@@ -32,6 +33,8 @@ pub enum Error {
     NotText,
     #[error("line {line} has a character that isn't UTF-8; retype it, and save the file as UTF-8")]
     NotUtf8 { line: u64 },
+    #[error("line {line} isn't UTF-8, but no code page fits the whole file; retype that line, or name the encoding")]
+    Mixed { line: u64 },
     #[error(transparent)]
     Read(#[from] io::Error),
 }
@@ -54,11 +57,12 @@ impl DetectedEncoding {
 /// Returns the text of a file of settings or keys. A code page is refused, because a wrong guess would change a
 /// password or a path.
 pub fn decode(bytes: &[u8]) -> Result<String, Error> {
-    let found = detect(io::Cursor::new(bytes))?;
-    if let Some(line) = found.guessed_from {
-        return Err(Error::NotUtf8 { line });
+    match detect(io::Cursor::new(bytes)) {
+        Ok(DetectedEncoding { guessed_from: Some(line), .. }) | Err(Error::Mixed { line }) => {
+            Err(Error::NotUtf8 { line })
+        }
+        found => Ok(io::read_to_string(Utf8::new(bytes, found?.encoding))?),
     }
-    Ok(io::read_to_string(Utf8::new(bytes, found.encoding))?)
 }
 
 /// Reads a text from its start to find out its encoding. A text in a code page is read twice.
@@ -80,7 +84,8 @@ pub fn detect(mut text: impl Read + Seek) -> Result<DetectedEncoding, Error> {
         return Err(Error::NotText);
     }
     text.rewind()?;
-    Ok(DetectedEncoding { encoding: guess_code_page(text)?, guessed_from: Some(line) })
+    let encoding = guess_code_page(text)?.ok_or(Error::Mixed { line })?;
+    Ok(DetectedEncoding { encoding, guessed_from: Some(line) })
 }
 
 /// Returns the encoding that the byte-order mark at the `start` of a text names, or UTF-8 if there is none.
@@ -96,7 +101,7 @@ pub fn from_start(start: &[u8]) -> Result<&'static Encoding, Error> {
 }
 
 /// Returns the first line of a text that isn't UTF-8, if there is one.
-pub fn first_invalid_line(text: impl Read) -> io::Result<Option<u64>> {
+fn first_invalid_line(text: impl Read) -> io::Result<Option<u64>> {
     let mut checked = Utf8::with_decoder(text, Some(UTF_8.new_decoder_without_bom_handling()));
     match io::copy(&mut checked, &mut io::sink()) {
         Ok(_) => Ok(None),
@@ -106,16 +111,23 @@ pub fn first_invalid_line(text: impl Read) -> io::Result<Option<u64>> {
 }
 
 /// From the first non-ASCII character on, guessing takes several times as long as loading the text. It is therefore
-/// done only for a text that is known not to be Unicode.
-fn guess_code_page(text: impl Read) -> io::Result<&'static Encoding> {
+/// done only for a text that is known not to be Unicode. Returns `None` if no code page fits all of it.
+fn guess_code_page(text: impl Read) -> io::Result<Option<&'static Encoding>> {
     let mut text = BufReader::with_capacity(CHUNK_BYTES, text);
     let mut detector = EncodingDetector::new(Iso2022JpDetection::Deny);
+    let (mut has_utf8, mut has_binary) = (false, false);
     loop {
         let chunk = text.fill_buf()?;
         let length = chunk.len();
         detector.feed(chunk, length == 0);
+        for field in chunk.split(|byte| b"\n\t,;\"'".contains(byte)).filter(|field| !field.is_ascii()) {
+            has_utf8 |= str::from_utf8(field).is_ok();
+            has_binary |= field.iter().any(|byte| matches!(byte, 0..=8 | 14..=25));
+        }
         if length == 0 {
-            return Ok(detector.guess(None, Utf8Detection::Deny));
+            let encoding = detector.guess(None, Utf8Detection::Deny);
+            // With two bytes for each character, a short field is often valid UTF-8 by chance.
+            return Ok((!(has_binary || has_utf8 && encoding.is_single_byte())).then_some(encoding));
         }
         text.consume(length);
     }
@@ -240,6 +252,19 @@ mod tests {
         let western = WINDOWS_1252.encode(&text).0;
         assert!(matches!(super::detect(Once(&western)), Err(Error::Read(_))));
         assert_eq!(detect(&western).unwrap(), DetectedEncoding { encoding: WINDOWS_1252, guessed_from: Some(3) });
+    }
+
+    #[test]
+    fn a_text_that_is_partly_utf8_gets_no_guess() {
+        for (text, want) in [
+            (b"Zo\xc3\xab\ncaf\xe9\n".as_slice(), 2),
+            (b"caf\xe9\nZo\xc3\xab\n", 1),
+            (b"[{\"a\":\"Zo\xc3\xab\"},{\"a\":\"caf\xe9\"}]", 1),
+            (&["東京都の山田さん,Анна Иванова\n".as_bytes(), b"caf\xe9\n"].concat(), 2),
+            (b"a\n\x01\xfc", 2),
+        ] {
+            assert!(matches!(detect(text), Err(Error::Mixed { line }) if line == want), "{}", text.escape_ascii());
+        }
     }
 
     #[test]

@@ -127,7 +127,8 @@ impl Default for Options {
 /// Finds out the encoding of an SQL text.
 ///
 /// SQLite doesn't validate strings, so a node's dump is UTF-8 even if some of its bytes aren't. A node says so with a
-/// pragma. If the text only looks like a node's dump, as those of rqlite do, UTF-8 is returned as a guess.
+/// pragma. If the text only looks like a node's dump, as those of rqlite do, an editor may have saved it in a code
+/// page. UTF-8 is then returned as a guess only if no code page fits.
 pub fn detect_encoding(mut text: impl Read + Seek) -> Result<DetectedEncoding, Error> {
     let mut start = Vec::new();
     (&mut text).take(CHUNK_BYTES as u64).read_to_end(&mut start).map_err(Error::Read)?;
@@ -136,11 +137,12 @@ pub fn detect_encoding(mut text: impl Read + Seek) -> Result<DetectedEncoding, E
     if own_dump::names_encoding(&start) {
         return Ok(DetectedEncoding { encoding: UTF_8, guessed_from: None });
     }
-    if own_dump::is_written_by_a_node(&start) {
-        let guessed_from = encoding::first_invalid_line(text).map_err(Error::Read)?;
-        return Ok(DetectedEncoding { encoding: UTF_8, guessed_from });
+    match encoding::detect(text) {
+        Err(encoding::Error::Mixed { line }) if own_dump::is_written_by_a_node(&start) => {
+            Ok(DetectedEncoding { encoding: UTF_8, guessed_from: Some(line) })
+        }
+        found => Ok(found?),
     }
-    Ok(encoding::detect(text)?)
 }
 
 /// Refuses a statement with so many tokens that SQLite would need more than `preparing_max` bytes to prepare it.

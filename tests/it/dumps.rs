@@ -231,17 +231,17 @@ fn older_dumps_load_byte_for_byte() {
         [format!("{HEADER}CREATE TABLE t(a);\nINSERT INTO {name} VALUES('").as_bytes(), value, b"');\nCOMMIT;\n"]
             .concat()
     };
-    let latin = b"M\xfcller".as_slice();
-    for (value, want) in [(latin, "4DFC6C6C6572\n"), (b"\xc3\xbc\x01\xfc".as_slice(), "C3BC01FC\n")] {
+    for (value, want) in [(b"\xc3\xbc,\xfc".as_slice(), "C3BC2CFC\n"), (b"\xc3\xbc\x01\xfc", "C3BC01FC\n")] {
         make_new(&setup.node);
         let answer = setup.node.post("/db/load", older("\"t\"", value)).text();
         assert!(answer.contains(r#""warnings":["line 4 of the dump isn't UTF-8"#), "{answer}");
         assert_eq!(setup.ask("SELECT hex(a) FROM t;"), want);
     }
-    // A node quotes the table's name, so this text is from another program.
+    // An editor may have saved this one in a code page.
+    let latin = older("\"t\"", b"M\xfcller");
     make_new(&setup.node);
-    assert!(setup.node.post("/db/load", older("t", latin)).text().contains("add ?encoding=utf-8"));
-    assert!(setup.node.post("/db/load?encoding=utf-8", older("t", latin)).is_success());
+    assert!(setup.node.post("/db/load", latin.clone()).text().contains("add ?encoding=utf-8"));
+    assert!(setup.node.post("/db/load?encoding=utf-8", latin).is_success());
     assert_eq!(setup.ask("SELECT hex(a) FROM t;"), "4DFC6C6C6572\n");
 }
 

@@ -227,10 +227,7 @@ impl Converter {
 fn check_guess(found: DetectedEncoding) -> Result<Option<String>, ImportError> {
     let Some(line) = found.guessed_from else { return Ok(None) };
     if found.encoding == UTF_8 {
-        return Ok(Some(format!(
-            "line {line} of the dump isn't UTF-8, and its bytes are kept as they are; if an editor has saved the dump in a \
-             code page, its texts are wrong until you load it again with that encoding"
-        )));
+        return Ok(Some(format!("line {line} of the dump isn't UTF-8, and its bytes are kept as they are")));
     }
     let name = found.encoding.name().to_lowercase();
     Err(ImportError::Unusable(format!(
