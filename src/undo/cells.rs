@@ -113,7 +113,7 @@ impl Planner<'_> {
         let may_merge = if pair.stands_for.is_some() {
             // A module may derive some values of its row from others.
             "FALSE".into()
-        } else if self.may_have_other_rowids()? {
+        } else if states.may_have_other_rowids {
             about_row(&format!("NOT {}", after.is_anonymous("a")))
         } else {
             "TRUE".into()

@@ -13,10 +13,10 @@ use super::locate::Scope;
 use super::migration::{Migration, Reach};
 use super::pairs::{Pair, Way};
 use super::plan::Plan;
-use super::rewrites::WatchedTable;
 use super::schema::Table;
 use super::search::Search;
 use super::states::{Deletions, NOW, PLANNED, States};
+use super::watched::WatchedTable;
 use super::{Error, Planner, Report, Result, all, numbered};
 use rqlite_db::past::DatabaseFile;
 
@@ -99,8 +99,8 @@ impl Planner<'_> {
         Ok(Settled::Revised(self.report()?, settlement))
     }
 
-    /// Marks the rows that the plan reverts, and in which a value was rewritten after the plan was made. Returns the names
-    /// of their tables, whose pages may not differ at all.
+    /// Marks the rows that the plan reverts, and in which a value is rewritten. Returns the names of their
+    /// tables, whose pages may not differ at all.
     fn mark_rewritten(&self) -> Result<Vec<String>> {
         let mut tables = Vec::new();
         for pair in self.pairs.iter().filter(|_| self.states.has_rewrites) {
@@ -109,7 +109,7 @@ impl Planner<'_> {
             let is_rewritten = self.states.is_rewritten(&planned, None);
             let row =
                 format!("SELECT 1 FROM {} n WHERE {} AND {is_rewritten}", planned.path(), planned.is_at("n", "w.n"));
-            let rows = format!("{} AND is_given AND EXISTS({row})", pair.going());
+            let rows = format!("{} AND EXISTS({row})", pair.going());
             if self.states.run(&format!("UPDATE main.change AS w SET planned={} WHERE {rows}", pair.part_in_plan()))?
                 > 0
             {

@@ -23,7 +23,8 @@
 //! - [`modules`] says how the rows of a virtual table are reverted, and [`module_guards`] when they can't be.
 //!   [`vectors`] has what is special about sqlite-vec.
 //! - [`locate`] finds these rows in `now`, and [`cells`] and [`carry`] merge them with later writes.
-//!   [`rewrites`] finds the later writes that no state shows.
+//! - [`rewrites`] finds the later writes that no state shows, from the changes in a replay. [`watched`] and
+//!   [`interruptions`] note each [`version`] of a row, under all names that [`renames`] knows.
 //! - [`foreign_keys`], [`search`] and [`ties`] find the rows that depend on each other. If a row is kept,
 //!   [`dependents`] also keeps the rows that depend on it. [`counters`] restores the counters of AUTOINCREMENT.
 //! - [`steps`] writes the statements to a [`plan`], [`rqlite_db::undo`] runs them, and [`proof`] checks their result.
@@ -40,6 +41,7 @@ mod describe;
 mod fate;
 mod fingerprint;
 mod foreign_keys;
+mod interruptions;
 mod late;
 mod locate;
 mod migration;
@@ -48,6 +50,7 @@ mod modules;
 mod pairs;
 mod plan;
 mod proof;
+mod renames;
 mod report;
 mod rewrites;
 mod rows;
@@ -57,6 +60,8 @@ mod states;
 mod steps;
 mod ties;
 mod vectors;
+mod version;
+mod watched;
 
 #[cfg(test)]
 mod tests;
@@ -73,11 +78,13 @@ use locate::Scope;
 use migration::{Migration, Reach};
 use pairs::Pair;
 use plan::Plan;
+pub use renames::Renames;
 pub use report::{Counts, KeptRow, KeptSchema, Report, Sample, TableReport};
-pub use rewrites::{ReplayedWrite, WatchedTable};
+pub use rewrites::ReplayedWrite;
 use rqlite_db::SqlError;
 use search::Search;
 pub use states::{Deletions, StateFiles, States, StopGuard};
+pub use watched::WatchedTable;
 
 /// Number of trials after which all rows of a table are kept, if SQLite still rejects some of them for a constraint.
 const TRIALS_MAX: usize = 8;

@@ -3,7 +3,7 @@
 use super::fate::Fate;
 use super::pairs::{Pair, Way};
 use super::schema::{Object, Table};
-use super::states::{NOW, PLANNED, State};
+use super::states::{NOW, PLANNED};
 use super::{Error, Planner, Result, numbered};
 
 /// Which rows of `change` are processed.
@@ -120,7 +120,7 @@ impl Planner<'_> {
                 self.locate_anonymous(pair, now)?;
             }
         } else if is_indexed
-            && self.may_have_other_rowids()?
+            && states.may_have_other_rowids
             && states.exists(&format!("main.change WHERE pair={number} AND fate<>{GoesBack}"))?
         {
             return Err(Error::Refused(format!(
@@ -140,7 +140,7 @@ impl Planner<'_> {
         let is_key = |name: &&String| now.place.iter().chain(&now.key).any(|part| part.name == **name);
         let rest = Table { columns: now.columns.iter().filter(|name| !is_key(name)).cloned().collect(), ..now.clone() };
         // After a VACUUM, skip the tables without a key, because `locate_anonymous` searches for their rows.
-        let most = now.columns.len() - usize::from(self.may_have_other_rowids()?);
+        let most = now.columns.len() - usize::from(states.may_have_other_rowids);
         let Some(after) = pair.after.as_ref().filter(|_| (1..=most).contains(&rest.columns.len())) else {
             return Ok(());
         };
@@ -167,13 +167,6 @@ impl Planner<'_> {
             .map(drop)
     }
 
-    /// Whether a VACUUM may have renumbered hidden rowids since the write. Every such VACUUM also raises the schema
-    /// version, so this compares the versions.
-    pub(super) fn may_have_other_rowids(&self) -> Result<bool> {
-        let version = |state: State| self.states.value::<i64>(&format!("PRAGMA {state}.schema_version"));
-        Ok(version(self.states.after)? != version(NOW)?)
-    }
-
     /// Looks for rows without a key by their values, because a VACUUM or an earlier undo may have given them other
     /// rowids.
     fn locate_anonymous(&self, pair: &Pair, now: &Table) -> Result<()> {
@@ -188,7 +181,7 @@ impl Planner<'_> {
                 table.is_anonymous("o")
             )
         };
-        let may_have_moved = self.may_have_other_rowids()?;
+        let may_have_moved = states.may_have_other_rowids;
         let added = format!("{own} AND w.new IS NULL AND {}", anonymous(pair.table(), "w.b"));
         let lost = pair.after.as_ref().filter(|_| may_have_moved).map(|after| {
             (after, format!("{own} AND w.new NOT NULL AND w.fate<>{GoesBack} AND {}", anonymous(after, "w.a")))
@@ -240,6 +233,11 @@ impl Planner<'_> {
             "CASE WHEN rank<=more THEN iif(r.fate={IsBack},{IsBack},{HasTwin}) ELSE iif({may_have_moved},{GoesBack},r.fate) END"
         );
         let rows = format!("{} r LEFT JOIN {twins} USING(print)", ranked("old", &added));
-        states.run(&format!("UPDATE main.change SET fate={fate} FROM {rows} WHERE change.id=r.id")).map(drop)
+        states.run(&format!("UPDATE main.change SET fate={fate} FROM {rows} WHERE change.id=r.id"))?;
+        let is_rewritten = states.is_rewritten(now, None);
+        let row =
+            format!("SELECT 1 FROM {} n WHERE {} AND {}", now.path(), now.is_at("n", "w.n"), now.is_anonymous("n"));
+        let rewritten = format!("{} AND EXISTS({row} AND {is_rewritten})", pair.going());
+        states.run(&format!("UPDATE main.change AS w SET fate={} WHERE {rewritten}", Fate::Changed)).map(drop)
     }
 }

@@ -202,7 +202,7 @@ impl<'a> Planner<'a> {
             Way::Rebuild => {
                 if let Some(now) = &pair.now {
                     pair.new_columns = before.lacks(&now.columns);
-                    let has_moved = now.hides_rowid && now.key.is_empty() && self.may_have_other_rowids()?;
+                    let has_moved = now.hides_rowid && now.key.is_empty() && states.may_have_other_rowids;
                     pair.carries_rows = after_has_same_rows == Some(true)
                         && !has_moved
                         && !states.is_unwritten_since(states.after, &now.name)?;

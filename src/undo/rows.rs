@@ -9,7 +9,6 @@
 //! cells         if the write has updated the row: one letter for each value (see the module `cells`)
 //! merged        if a later write has changed that row too: its fingerprint after the undo
 //! returned      if later writes have changed values back to the old ones: an `x` for each of them, else `n`
-//! is_given      whether a later write may have rewritten one of its values (see the module `rewrites`)
 //! planned       if the row was written to after the plan was made: the fingerprint of its cells and place
 //!               in the plan (see the module `late`)
 //! ```
@@ -26,7 +25,7 @@ impl Planner<'_> {
         let width = tables.map(|table| table.place.len()).max().unwrap_or(1);
         let [b, a, n] = ["b", "a", "n"].map(|prefix| numbered(prefix, width));
         states.run(&format!(
-            "CREATE TABLE main.change(id INTEGER PRIMARY KEY, pair, fate DEFAULT 0, old, new, cells, merged, returned, is_given, planned, {b}, {a}, {n})"
+            "CREATE TABLE main.change(id INTEGER PRIMARY KEY, pair, fate DEFAULT 0, old, new, cells, merged, returned, planned, {b}, {a}, {n})"
         ))?;
         self.pairs.iter().try_for_each(|pair| self.note_rows(pair))?;
         states.run(&format!("CREATE INDEX main.by_before ON change(pair, {b})"))?;

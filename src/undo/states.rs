@@ -90,6 +90,8 @@ pub struct States {
     pub(super) stop: StopGuard,
     /// The state after the write. It is [`NOW`] if the undo reverts everything up to the present.
     pub(super) after: State,
+    /// Whether a VACUUM may have renumbered hidden rowids since the write. Each such VACUUM raises the schema version.
+    pub(super) may_have_other_rowids: bool,
     /// Whether [`super::rewrites`] has found any.
     pub(super) has_rewrites: bool,
     schemas: BTreeMap<State, Schema>,
@@ -114,6 +116,7 @@ impl States {
             files,
             stop,
             after,
+            may_have_other_rowids: false,
             has_rewrites: false,
             schemas: Default::default(),
             planned: None,
@@ -129,6 +132,8 @@ impl States {
                 states.schemas.insert(state, Schema::read(&states, state)?);
             }
         }
+        let version = |state: State| states.value::<i64>(&format!("PRAGMA {state}.schema_version"));
+        states.may_have_other_rowids = version(after)? != version(NOW)?;
         Ok(states)
     }
 

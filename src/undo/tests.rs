@@ -683,8 +683,10 @@ fn a_value_that_is_rewritten_while_the_undo_is_planned_stays() {
     let row = |value| vec![changes::Value { kind: Some(changes::Kind::Integer(value)) }];
     let update = |number: i64, before, after| {
         let (table, columns) = ("t".into(), vec!["v".into()]);
-        let change = changes::Change { table, columns, old_row: 1, new_row: 1, before, after, ..Default::default() };
-        (ReplayedWrite { number, is_own: Some(false) }, change)
+        let operation = changes::Operation::Update.into();
+        let change =
+            changes::Change { operation, table, columns, old_row: 1, new_row: 1, before, after, ..Default::default() };
+        (ReplayedWrite { number, is_own: false, is_in_range: false }, change)
     };
     let later = [update(1, row(1), row(0)), update(2, row(0), row(1))];
     WatchedTable::note(&findings.watched_tables(&states).unwrap(), &states, &later).unwrap();

@@ -105,6 +105,77 @@ fn a_value_that_others_have_changed_and_then_given_again_is_a_conflict() {
 }
 
 #[test]
+fn a_value_is_followed_into_virtual_tables_and_through_renames_and_vacuums() {
+    let node = Node::started(&[]);
+    let (fts, rtree) = ("VIRTUAL TABLE t USING fts5(id, other, v)", "VIRTUAL TABLE t USING rtree(id, other, v)");
+    let (keyed, keyless) = ("TABLE t(id INTEGER PRIMARY KEY, other, v)", "TABLE t(id, other, v REAL)");
+    let (away, back) = ("UPDATE t SET v = 5 WHERE id = 2", "UPDATE t SET v = 9 WHERE id = 2");
+    let as_u = "ALTER TABLE t RENAME TO u; UPDATE u SET v = 5; UPDATE u SET v = 9; ALTER TABLE u RENAME TO t";
+    let as_w = "ALTER TABLE t RENAME v TO w; UPDATE t SET w = 5; UPDATE t SET w = 9; ALTER TABLE t RENAME w TO v";
+    let neighbour = "UPDATE t SET v = 4 WHERE id = 3";
+    // The table, the writes after `back`, and whether its undo has a conflict.
+    let histories: [(&str, &[&str], bool); 15] = [
+        (fts, &[away, back], true),
+        (fts, &[back, neighbour, "UPDATE t SET other = 1"], false),
+        (fts, &["BEGIN; UPDATE t SET v = 5; ROLLBACK"], false),
+        ("VIRTUAL TABLE t USING fts4(id, other, v)", &["UPDATE t SET v = 5", "UPDATE t SET v = 9"], true),
+        (rtree, &[away, back], true),
+        (rtree, &["DELETE FROM t WHERE id = 2", "INSERT INTO t VALUES(2, 0, 9)"], true),
+        (rtree, &[back, neighbour], false),
+        (keyless, &["VACUUM", away, back], true),
+        (keyless, &[away, back, "VACUUM"], true),
+        (keyless, &["VACUUM", back, neighbour], false),
+        (keyed, &[as_u], true),
+        (keyed, &[as_w], true),
+        (
+            keyed,
+            &["ALTER TABLE t RENAME v TO w", "UPDATE t SET w = 5", "UPDATE t SET w = 9", "ALTER TABLE t RENAME w TO v"],
+            true,
+        ),
+        (keyed, &["ALTER TABLE t RENAME TO u; UPDATE u SET other = 1; ALTER TABLE u RENAME TO t"], false),
+        (
+            keyed,
+            &["BEGIN; ALTER TABLE t RENAME TO u; ROLLBACK; CREATE TABLE u AS SELECT * FROM t; UPDATE u SET v = 9"],
+            false,
+        ),
+    ];
+    for (table, later, is_conflict) in histories {
+        node.execute(&format!("DROP TABLE IF EXISTS t; CREATE {table}"));
+        node.execute("INSERT INTO t VALUES(1, 0, 1), (2, 0, 1), (3, 0, 1); DELETE FROM t WHERE id = 1");
+        let write = mistake(&node, if table.contains("fts4") { "UPDATE t SET v = 9" } else { back });
+        later.iter().for_each(|sql| node.execute(sql));
+        let undone = restore(&node, &format!("write={write}"));
+        assert_eq!(undone.is_err(), is_conflict, "{table} {later:?}: {undone:?}");
+        assert_eq!(value(&node, "SELECT count(*) FROM t WHERE v + 0 = 9") != 0, is_conflict, "{table} {later:?}");
+    }
+}
+
+#[test]
+fn a_range_is_refused_if_others_have_set_a_value_again_between_its_selected_writes() {
+    let node = Node::started(&[]);
+    for (between, last, is_refused) in [
+        ([0, 1], "UPDATE t SET v = 7", true),
+        ([0, 1], "UPDATE t SET v = 0", true),
+        ([0, 1], "DELETE FROM t WHERE id = 1", true),
+        ([1, 1], "UPDATE t SET v = 7", false),
+    ] {
+        node.execute("DROP TABLE IF EXISTS t; CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES(1, 0)");
+        let first = mistake(&node, "UPDATE t SET v = 1 -- job");
+        between.iter().for_each(|value| node.execute(&format!("UPDATE t SET v = {value}")));
+        let last = mistake(&node, &format!("{last} -- job"));
+        match restore(&node, &format!("write={first}..{last}&text=job")) {
+            Ok(_) => assert_eq!((is_refused, value(&node, "SELECT v FROM t")), (false, json!(0))),
+            Err(refusal) => {
+                assert!(is_refused && refusal.contains(&format!("Undo the writes from {last} on first")), "{refusal}");
+                restore(&node, &format!("write={last}")).unwrap();
+                restore(&node, &format!("write={first}")).unwrap_err();
+                assert_eq!(value(&node, "SELECT v FROM t"), 1);
+            }
+        }
+    }
+}
+
+#[test]
 fn a_value_that_a_queued_request_in_the_same_entry_has_given_again_is_a_conflict() {
     let node = Node::started(&["-write-queue-batch-size", "3", "-write-queue-timeout", "1m"]);
     node.execute("CREATE TABLE t(id INTEGER PRIMARY KEY, v); INSERT INTO t VALUES(1, 0), (2, 0)");

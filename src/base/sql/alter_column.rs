@@ -131,6 +131,14 @@ impl<'a> ColumnDefinition<'a> {
 }
 
 impl<'a> TableDefinition<'a> {
+    /// Returns the names of the columns.
+    pub fn columns(&self) -> Vec<String> {
+        let begins = |(depth, word): &(isize, Token<'_>)| matches!((depth, word.text), (0, "(") | (1, ","));
+        let firsts = nested(self.0).zip(words(self.0).skip(1)).filter(|(border, _)| begins(border));
+        let columns = firsts.take_while(|(_, first)| !TABLE_CONSTRAINTS.iter().any(|keyword| first.is(keyword)));
+        columns.filter_map(|(_, first)| first.name().map(String::from)).collect()
+    }
+
     /// Returns the definition of the column with this number, counted from 0, and the `CREATE TABLE` statement with
     /// `new` in place of that definition.
     pub fn replace(&self, number: usize, new: ColumnDefinition<'_>) -> Option<(ColumnDefinition<'a>, String)> {

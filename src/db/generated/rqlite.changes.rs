@@ -31,6 +31,9 @@ pub struct Change {
     /// The row after the change. Empty for a DELETE.
     #[prost(message, repeated, tag = "11")]
     pub after: ::prost::alloc::vec::Vec<Value>,
+    /// Only in a replay that is watched: the number of the statement among those of the entry.
+    #[prost(uint64, tag = "12")]
+    pub statement: u64,
 }
 /// Without a kind, the value is NULL.
 #[derive(Clone, PartialEq, ::prost::Message)]

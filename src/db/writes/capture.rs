@@ -11,7 +11,7 @@ use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use prost::Message;
-use rusqlite::{Switch, ffi};
+use rusqlite::{Switch, ffi, watch};
 
 use crate::binding::connection::Connection;
 use crate::binding::fault;
@@ -25,13 +25,19 @@ pub struct Capture(Arc<Mutex<Recorder>>);
 
 /// Why changes are recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Purpose {
-    /// For change data capture, on all nodes. Recording counts towards the limits of an entry.
-    Delivery,
-    /// For a replay of entries whose changes the nodes haven't recorded. Recording costs an entry nothing, so it has the
-    /// same result as on the nodes. A DELETE of all rows is therefore not recorded.
-    Watching,
+pub struct Purpose {
+    /// For change data capture, on all nodes. Recording counts towards the limits of an entry. Otherwise it costs an entry
+    /// nothing, so a replay has the same result as the nodes had. A DELETE of all rows is then not recorded.
+    pub is_delivered: bool,
+    /// For a replay that watches the changes. It gets two more kinds, for which no entry is charged:
+    ///
+    /// - The updates of [`SCHEMA_TABLE`], which show renames.
+    /// - The writes to virtual tables. `before` has only the old rowid or key, and `after` only the columns that are set.
+    pub is_watched: bool,
 }
+
+/// The name under which SQLite reports the changes of `sqlite_schema`.
+pub const SCHEMA_TABLE: &str = "sqlite_master";
 
 struct Recorder {
     queue: Queue,
@@ -40,6 +46,8 @@ struct Recorder {
     index: u64,
     /// Time of that entry.
     time_ms: u64,
+    /// Number of the entry's running statement.
+    statement_number: u64,
     /// Number of the entry's transactions so far that have changed rows.
     transaction: u32,
     /// The position in the queue at which the open transaction begins. A rollback returns there.
@@ -67,9 +75,10 @@ impl Capture {
         let now = queue.mark();
         let state = Recorder {
             queue,
-            purpose: Purpose::Delivery,
+            purpose: Purpose { is_delivered: true, is_watched: false },
             index: 0,
             time_ms: 0,
+            statement_number: 0,
             transaction: 0,
             begins: now,
             transaction_at_begin: 0,
@@ -94,6 +103,7 @@ impl Capture {
         let mut state = self.state();
         state.index = index;
         state.time_ms = time_ms;
+        state.statement_number = 0;
         state.transaction = 0;
         if state.begins.next() == state.queue.next() {
             state.transaction_at_begin = 0;
@@ -113,16 +123,26 @@ impl Capture {
         let context = capture.map_or(std::ptr::null(), |capture| Arc::as_ptr(&capture.0));
         let context = context.cast_mut().cast::<c_void>();
         let is_on = capture.is_some();
-        let is_watching = capture.is_some_and(|capture| capture.state().purpose == Purpose::Watching);
+        let purpose = capture.map(|capture| capture.state().purpose);
+        let is_delivered = purpose.is_some_and(|purpose| purpose.is_delivered);
+        let is_watched = purpose.is_some_and(|purpose| purpose.is_watched);
         // If this fails for lack of memory, an entry near its limit on steps may fail in the replay alone.
-        let _ = rusqlite::set_switch(&connection.raw, Switch::ClearsUnreported, is_watching);
+        let _ = rusqlite::set_switch(&connection.raw, Switch::ClearsUnreported, is_on && !is_delivered);
         // SAFETY: the connection is open. The caller keeps the state alive.
         unsafe {
             let db = connection.handle();
             ffi::sqlite3_preupdate_hook(db, is_on.then_some(before_change), context);
-            ffi::sqlite3_commit_hook(db, (is_on && !is_watching).then_some(may_not_commit), context);
+            ffi::sqlite3_commit_hook(db, is_delivered.then_some(may_not_commit), context);
             ffi::sqlite3_rollback_hook(db, is_on.then_some(rolled_back), context);
+            if !watch::set(&connection.raw, is_watched.then_some(after_virtual_write)) {
+                fault::record(|| "there is no memory to watch the changes".into());
+            }
         }
+    }
+
+    /// Called before the statement with this `number` in the entry's list.
+    pub(crate) fn number_statement(&self, number: usize) {
+        self.state().statement_number = number as u64;
     }
 
     /// Called before a statement runs.
@@ -191,12 +211,28 @@ impl Recorder {
         }
     }
 
-    /// Records a change. Returns false if the statement must end.
+    /// Returns a change of `table` by the running statement, without its row.
+    fn begin_change(&self, operation: Operation, table: &[u8]) -> Change {
+        Change {
+            index: self.index,
+            transaction: self.transaction,
+            time_ms: self.time_ms,
+            operation: operation.into(),
+            table: String::from_utf8_lossy(table).into(),
+            ..Change::default()
+        }
+    }
+
+    /// Records a change of an ordinary table. Returns false if the statement must end.
     fn record(&mut self, change: Change) -> bool {
         // Every node stores the change on disk until it is delivered, so it counts towards the entry's limit on disk
         // space.
-        if self.purpose == Purpose::Delivery && !growth::take(change.encoded_len() as u64) {
-            return false;
+        (!self.purpose.is_delivered || growth::take(change.encoded_len() as u64)) && self.push(change)
+    }
+
+    fn push(&mut self, mut change: Change) -> bool {
+        if self.purpose.is_watched {
+            change.statement = self.statement_number;
         }
         let pushed = self.queue.push(change);
         if let Err(error) = &pushed {
@@ -220,7 +256,9 @@ unsafe extern "C" fn before_change(
     // the call.
     let (state, database, table) =
         unsafe { (&*context.cast::<Mutex<Recorder>>(), CStr::from_ptr(database), CStr::from_ptr(table).to_bytes()) };
-    if database != c"main" || table.starts_with(b"sqlite_") || growth::is_over() {
+    let is_schema =
+        table == SCHEMA_TABLE.as_bytes() && operation == ffi::SQLITE_UPDATE && state.lock().purpose.is_watched;
+    if database != c"main" || table.starts_with(b"sqlite_") && !is_schema || growth::is_over() {
         return;
     }
     // SAFETY: SQLite reports a change. It doesn't report columns that are computed when they are read.
@@ -242,21 +280,51 @@ unsafe extern "C" fn before_change(
         numbers.iter().map(|n| unsafe { value(db, *n as c_int, get) }).collect()
     };
     let change = Change {
-        number: 0,
-        index: state.index,
-        transaction: state.transaction,
-        time_ms: state.time_ms,
-        operation: operation.into(),
-        table: String::from_utf8_lossy(table).into(),
         old_row: if operation == Operation::Insert { 0 } else { old_row },
         new_row: if operation == Operation::Delete { 0 } else { new_row },
         columns,
         before: if operation == Operation::Insert { Vec::new() } else { row(ffi::sqlite3_preupdate_old) },
         after: if operation == Operation::Delete { Vec::new() } else { row(ffi::sqlite3_preupdate_new) },
+        ..state.begin_change(operation, table)
     };
-    if !state.record(change) {
+    // A rename updates all rows of the schema, whether they change or not.
+    let may_go_on = if is_schema { change.before == change.after || state.push(change) } else { state.record(change) };
+    if !may_go_on {
         // SAFETY: the connection is open. The statement ends at its next step, and is rolled back.
         unsafe { ffi::sqlite3_interrupt(db) };
+    }
+}
+
+/// The [`watch::VirtualHook`].
+unsafe extern "C" fn after_virtual_write(
+    context: *mut c_void,
+    name: *const c_char,
+    table: *const c_void,
+    count: c_int,
+    arguments: *const *mut ffi::sqlite3_value,
+    rowid: i64,
+) {
+    // SAFETY: as in `before_change`. SQLite passes the old rowid, and unless the row is deleted, the new rowid and a value for
+    // each column. All are valid until this function returns.
+    unsafe {
+        let mut state = (*context.cast::<Mutex<Recorder>>()).lock();
+        let arguments = std::slice::from_raw_parts(arguments, count as usize);
+        let old = copy(arguments[0]);
+        let operation = match (arguments.len(), &old.kind) {
+            (1, _) => Operation::Delete,
+            (_, None) => Operation::Insert,
+            _ => Operation::Update,
+        };
+        let values = (0..).zip(arguments.iter().skip(2)).filter(|(_, value)| ffi::sqlite3_value_nochange(**value) == 0);
+        let (columns, after) = values.map(|(n, value)| (watch::column_name(table, n), copy(*value))).unzip();
+        let new_row = match arguments.get(1).and_then(|new| copy(*new).kind) {
+            Some(Kind::Integer(given)) => given,
+            _ => rowid,
+        };
+        let before = if operation == Operation::Insert { Vec::new() } else { vec![old] };
+        let change = state.begin_change(operation, CStr::from_ptr(name).to_bytes());
+        // A failure is a fault, which ends the replay.
+        state.push(Change { new_row, columns, before, after, ..change });
     }
 }
 
@@ -271,12 +339,17 @@ unsafe fn value(
     get: unsafe extern "C" fn(*mut ffi::sqlite3, c_int, *mut *mut ffi::sqlite3_value) -> c_int,
 ) -> Value {
     let mut value = std::ptr::null_mut();
-    // SAFETY: the caller guarantees that the call is allowed. The value stays valid until SQLite's report ends. The
-    // length is read after the bytes, because the conversion to UTF-8 can change it.
+    // SAFETY: the caller guarantees that the call is allowed. The value stays valid until SQLite's report ends.
+    unsafe {
+        if get(db, n, &mut value) != ffi::SQLITE_OK || value.is_null() { Value { kind: None } } else { copy(value) }
+    }
+}
+
+/// # Safety
+/// `value` must be valid.
+unsafe fn copy(value: *mut ffi::sqlite3_value) -> Value {
+    // SAFETY: see above. The length is read after the bytes, because the conversion to UTF-8 can change it.
     let kind = unsafe {
-        if get(db, n, &mut value) != ffi::SQLITE_OK || value.is_null() {
-            return Value { kind: None };
-        }
         let bytes = |start: *const u8| match (start.is_null(), ffi::sqlite3_value_bytes(value) as usize) {
             (true, _) | (_, 0) => Default::default(),
             (false, length) => bytes::Bytes::copy_from_slice(std::slice::from_raw_parts(start, length)),

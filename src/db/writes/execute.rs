@@ -168,6 +168,7 @@ impl<'a> Run<'a> {
             if separates && self.request.statements.begins_request(number) && self.writer.end_queued_request()? {
                 self.executed.left_open.push(number - 1);
             }
+            self.writer.number_recording(number);
             let mut statement = statement.map_err(|error| Fault(format!("a statement can't be decoded: {error}")))?;
             if !self.writer.rules.refuses_spelled_blobs {
                 statement.parameters.iter_mut().for_each(|parameter| parameter.is_spelled = false);

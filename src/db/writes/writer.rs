@@ -447,6 +447,13 @@ impl Writer {
         self.capture = capture;
     }
 
+    /// Called before the statement with this `number` in the entry's list.
+    pub(crate) fn number_recording(&self, number: usize) {
+        if let Some(capture) = &self.capture {
+            capture.number_statement(number);
+        }
+    }
+
     /// Called before a statement runs.
     pub(crate) fn begin_recording(&self) {
         if let Some(capture) = &self.capture {

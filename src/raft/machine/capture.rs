@@ -71,7 +71,7 @@ impl Machine {
             capture.queue(|queue| queue.clear()).map_err(Fault::io("cannot remove the recorded changes"))?;
         }
         if let Some(capture) = &self.capture {
-            capture.set_purpose(if self.applied.captures { Purpose::Delivery } else { Purpose::Watching });
+            capture.set_purpose(Purpose { is_delivered: self.applied.captures, is_watched: self.watched.is_some() });
         }
         self.database.writer().record_changes(self.capture.clone());
         Ok(())

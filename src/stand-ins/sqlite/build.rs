@@ -48,6 +48,7 @@ fn main() {
         "sqlite.c",
         "statements.c",
         "switches.c",
+        "watch.c",
         "work.c",
         "work.h",
     ];

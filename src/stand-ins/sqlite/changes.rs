@@ -136,6 +136,15 @@ const CHANGES: &[(&str, &str)] = &[
     ),
     // A replay that watches the changes of rows must take the same steps as the node, which had no preupdate hook.
     ("   && db->xPreUpdateCallback==0\n", "   && mayClearTable(db)\n"),
+    // It also has to see renames, and the writes to virtual tables: see `src/stand-ins/sqlite/watch.c`.
+    (
+        "    if( !pParse->nested ){\n      sqlite3VdbeAppendP4(v, pTab, P4_TABLE);\n    }\n#else\n    if( hasFK>1",
+        "    if( !pParse->nested || isWatched(db) ){\n      sqlite3VdbeAppendP4(v, pTab, P4_TABLE);\n    }\n#else\n    if( hasFK>1",
+    ),
+    (
+        "    if( rc==SQLITE_OK && pOp->p1 ){\n      assert( nArg>1",
+        "    if( rc==SQLITE_OK ) reportVirtualWrite(p, pOp, rowid);\n    if( rc==SQLITE_OK && pOp->p1 ){\n      assert( nArg>1",
+    ),
     // SQLite skips the triggers of a read-only database. But readers compile writes to describe them, and an undo
     // compiles them to prove that they still work, so all connections need the same schema.
     ("sqlite3BtreeIsReadonly(db->aDb[iDb].pBt)?\"WHERE type<>'trigger'\":\"\");", "\"\");"),

@@ -137,6 +137,8 @@ static int hasSpelledBlob(const struct Vdbe*);
 static int checkBlob(struct Vdbe*, const struct VdbeOp*, const struct sqlite3_value*);
 static int samplesParameters(struct sqlite3*);
 static int mayClearTable(struct sqlite3*);
+static int isWatched(struct sqlite3*);
+static void reportVirtualWrite(struct Vdbe*, const struct VdbeOp*, long long);
 static int chooseRowid(struct Vdbe*, const struct VdbeOp*, struct VdbeCursor*, long long*);
 static int sparesChildren(struct sqlite3*);
 static void deleteRowsBeforeDrop(struct Parse*, struct SrcList*, struct Table*);
@@ -162,6 +164,7 @@ static int isShadow(struct sqlite3*, struct Table*);
 #include "series.c"
 #include "added.c"
 #include "shadows.c"
+#include "watch.c"
 
 /* Sets what changes() and total_changes() return. SQLite itself has such a function only for last_insert_rowid(). */
 void rqlite_set_changes(sqlite3 *db, sqlite3_int64 nChange, sqlite3_int64 nTotal){

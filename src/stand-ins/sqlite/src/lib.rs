@@ -12,6 +12,7 @@ pub mod rowids;
 pub mod scans;
 pub mod shadows;
 pub mod statements;
+pub mod watch;
 
 use std::ffi::{CStr, c_char, c_int, c_uint};
 

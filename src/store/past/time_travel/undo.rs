@@ -123,6 +123,11 @@ impl UndoStep {
     pub fn is_whole(&self) -> bool {
         self.after.is_none() && self.tables.is_empty()
     }
+
+    /// Whether others may have written between two of the writes that it reverts.
+    fn has_interruptions(&self) -> bool {
+        self.before.narrowed.as_ref().is_some_and(|narrowed| narrowed.writes > 1)
+    }
 }
 
 /// What an undo has done.

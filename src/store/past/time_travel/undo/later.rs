@@ -20,7 +20,7 @@ use rqlite_db::command::selection::Selection;
 use rqlite_db::command::undone::{RequestPosition, Undone, Writes};
 use rqlite_db::command::writes::{Origin, Write};
 use rqlite_db::temporary::TemporaryFile;
-use rqlite_undo::{self as undo, Findings, ReplayedWrite, States, WatchedTable};
+use rqlite_undo::{self as undo, Findings, Renames, ReplayedWrite, States, WatchedTable};
 
 /// The entry with which a replay of the cluster's past goes on.
 #[derive(Clone, Debug, PartialEq)]
@@ -41,15 +41,17 @@ pub trait ArchivedPast: Send + Sync {
 pub(super) struct LaterWrites {
     /// The file with the findings.
     pub file: Arc<TemporaryFile>,
+    first: NextEntry,
     next: NextEntry,
     progress: Arc<Mutex<Progress>>,
 }
 
-/// The last transaction whose changes were noted.
+/// What the changes that were noted so far have to tell about the next ones.
 #[derive(Default)]
 struct Progress {
-    /// The index of its entry, and its number in that entry.
-    position: (u64, u32),
+    renames: Renames,
+    /// The last transaction: the index of its entry, its number in that entry, and that of its request.
+    position: (u64, u32, usize),
     /// How many transactions there were up to it. Unlike the index, this doesn't begin again after a recovery.
     count: i64,
 }
@@ -64,6 +66,10 @@ pub(super) struct OpenStates {
 }
 
 impl LaterWrites {
+    pub(super) fn start_over(&mut self) {
+        (self.next, self.progress) = (self.first.clone(), Arc::default());
+    }
+
     /// Whether the entry at `index` of the cluster's own log has been replayed.
     pub(super) fn has_reached(&self, index: u64) -> bool {
         self.next.timeline.is_none() && self.next.index > index
@@ -83,7 +89,8 @@ impl Undo {
             timeline: writes.and_then(|writes| writes.timeline.as_deref().map(TimelineId::from)),
             index: writes.map_or(0, first),
         };
-        LaterWrites { file: Arc::new(self.core.temporaries.file("upload")), next, progress: Arc::default() }
+        let file = Arc::new(self.core.temporaries.file("upload"));
+        LaterWrites { file, first: next.clone(), next, progress: Arc::default() }
     }
 
     /// Replays the `later` writes up to the entry `last`, for the states on `lane`. Returns whether they have rewritten
@@ -107,6 +114,7 @@ impl Undo {
                 lane: lane.clone(),
                 range: own.map(|own| own.bounds()).map(|[first, last]| first..=last),
                 selection: step.selection.clone(),
+                narrowed: step.has_interruptions().then(|| step.tables.clone()),
                 reverted: self.core.observed.get().applied.undos.reverted(next.timeline.as_deref()),
                 progress: later.progress.clone(),
             };
@@ -155,44 +163,62 @@ struct Noting {
     /// The undo reverts the requests in this range that `selection` selects. `None`: they are in another timeline.
     range: Option<RangeInclusive<RequestPosition>>,
     selection: Selection,
+    /// If others may have written between the selected requests: the tables that the undo is limited to.
+    narrowed: Option<Vec<String>>,
     /// The writes that other undos have taken back.
     reverted: Vec<Undone>,
     progress: Arc<Mutex<Progress>>,
 }
 
+/// The requests of an entry.
+#[derive(Default)]
+struct Requests {
+    /// The number of statements before each but the first.
+    borders: Vec<u64>,
+    /// Each one, except for its number. `None`: it came before the undone writes, is an undo, or was undone.
+    writes: Vec<Option<ReplayedWrite>>,
+}
+
 impl Noting {
-    /// Describes a transaction of `entry`, except for its number. Returns `None` if the entry has given no values of its
-    /// own: it is an undo, or was undone.
-    fn describe(&self, &Archived { index, ref command, .. }: &Archived) -> Option<ReplayedWrite> {
-        let command = command.as_deref()?;
-        let mut own = Vec::new();
-        if let Some(range) = self.range.as_ref().filter(|range| index <= range.end().index) {
-            let selected = (1..).zip(self.selection.requests(command).unwrap_or_default());
-            own.extend(selected.map(|(request, is_it)| is_it && range.contains(&RequestPosition { index, request })));
-        }
-        if own.contains(&true) {
-            return Some(ReplayedWrite { number: 0, is_own: (!own.contains(&false)).then_some(true) });
-        }
+    fn describe(&self, &Archived { index, ref command, .. }: &Archived) -> Requests {
+        let Some((command, write)) = command.as_deref().and_then(|command| Some((command, Write::of(command)?))) else {
+            return Requests::default();
+        };
+        let range = self.range.as_ref().filter(|range| index <= range.end().index);
+        let selected = range.and_then(|_| self.selection.requests(command).ok()).unwrap_or_default();
         let whole = Undone::entry(index);
-        let is_undone = self.reverted.iter().any(|undone| undone.covers(&whole));
-        (!is_undone && Write::of(command)?.origin != Origin::Undo)
-            .then_some(ReplayedWrite { number: 0, is_own: Some(false) })
+        let counts = write.origin != Origin::Undo && !self.reverted.iter().any(|undone| undone.covers(&whole));
+        let borders = write.borders();
+        let describe = |(request, at)| {
+            let position = RequestPosition { index, request };
+            let is_in_range = range.is_some_and(|range| range.contains(&position));
+            let is_own = is_in_range && selected.get(at) == Some(&true);
+            let is_early = range.is_some_and(|range| position < *range.start());
+            (is_own || counts && !is_early).then_some(ReplayedWrite { number: 0, is_own, is_in_range })
+        };
+        Requests { writes: (1..).zip(0..=borders.len()).map(describe).collect(), borders }
     }
 
     /// Gives each change its transaction, and leaves out those that don't count.
     fn attribute(&self, entries: &[Archived], changes: Vec<Change>) -> Vec<(ReplayedWrite, Change)> {
         let mut progress = self.progress.lock();
-        let mut described: Option<(u64, Option<ReplayedWrite>)> = None;
+        let mut described: Option<(u64, Requests)> = None;
         let mut attributed = Vec::new();
         for change in changes {
-            let position = (change.index, change.transaction);
-            if position != progress.position {
-                *progress = Progress { position, count: progress.count + 1 };
-            }
             described.take_if(|(index, _)| *index != change.index);
             let entry = &entries[(change.index - entries[0].index) as usize];
-            let (_, write) = described.get_or_insert_with(|| (entry.index, self.describe(entry)));
-            attributed.extend(write.map(|write| (ReplayedWrite { number: progress.count, ..write }, change)));
+            let (_, requests) = described.get_or_insert_with(|| (entry.index, self.describe(entry)));
+            let request = requests.borders.partition_point(|before| *before <= change.statement);
+            let position = (change.index, change.transaction, request);
+            if position != progress.position {
+                progress.position = position;
+                progress.count += 1;
+            }
+            let under_all_names = progress.renames.follow(change);
+            if let Some(Some(write)) = requests.writes.get(request) {
+                let write = ReplayedWrite { number: progress.count, ..*write };
+                attributed.extend(under_all_names.into_iter().map(|change| (write, change)));
+            }
         }
         attributed
     }
@@ -202,8 +228,10 @@ impl Watcher for Noting {
     fn see<'a>(&'a self, entries: &'a [Archived], changes: Vec<Change>) -> BoxFuture<'a, Result<(), Error>> {
         let noted = self.attribute(entries, changes);
         Box::pin(async move {
+            let narrowed = self.narrowed.clone();
             let noting = self.lane.call(move |open| {
                 let OpenStates { states, watched, .. } = open.as_ref().expect("the states are open");
+                states.explain(narrowed.map_or(Ok(()), |tables| states.note_interruptions(&tables, &noted)))?;
                 states.explain(WatchedTable::note(watched, states, &noted))
             });
             noting.await.map_err(|error| Error::Refused(error.to_string()))

@@ -85,11 +85,13 @@ impl Undo {
             let opening = settler.lane.call(move |open| {
                 let held = Box::new((directory, rewrites, permit));
                 let mut states = States::open(files, handle)?;
-                states.keep_rewrites_in(held.1.path())?;
+                let findings_hold = states.keep_rewrites_in(held.1.path())?;
                 *open = Some(OpenStates { states, findings: None, watched: Vec::new(), _held: held });
-                Ok::<_, undo::Error>(())
+                Ok::<_, undo::Error>(findings_hold)
             });
-            opening.await?;
+            if !opening.await? {
+                later.start_over();
+            }
             let (mut report, mut path) = settler.prove(step).await?;
             if let Some(earlier) = earlier {
                 return Ok(Planned { report: repeated(report, path.is_some(), &earlier), plan: None, settler: None });
@@ -200,8 +202,9 @@ impl Settler {
             };
             let Proved { report, plan, findings: found } = states.explain(proved)?;
             *watched = found.as_ref().map(|found| found.watched_tables(states)).transpose()?.unwrap_or_default();
+            let watches = !watched.is_empty() || found.is_some() && step.has_interruptions();
             *findings = found;
-            Ok::<_, undo::Error>((step.before.with_kept(report), plan, !watched.is_empty()))
+            Ok::<_, undo::Error>((step.before.with_kept(report), plan, watches))
         });
         let (report, plan, watches) = proving.await?;
         self.watches = watches;

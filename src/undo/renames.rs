@@ -1,0 +1,75 @@
+//! Follows tables and columns through the renames in a replay, so that a change counts also under their earlier names.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use rqlite_base::sql::TableDefinition;
+use rqlite_db::capture::SCHEMA_TABLE;
+use rqlite_db::changes::{Change, Kind, Value};
+
+/// The renames since a replay has begun, by the present name of each table. All names are in lower case.
+#[derive(Default)]
+pub struct Renames(BTreeMap<String, Earlier>);
+
+#[derive(Clone, Default)]
+struct Earlier {
+    /// The other names that the table has had.
+    names: BTreeSet<String>,
+    /// The first name of each renamed column, by its present name.
+    columns: BTreeMap<String, String>,
+}
+
+/// A table's row in `sqlite_schema`.
+struct Definition {
+    name: String,
+    columns: Vec<String>,
+}
+
+impl Renames {
+    /// Takes the next change of the replay. Returns it under the present names, and under the earlier ones.
+    pub fn follow(&mut self, change: Change) -> Vec<Change> {
+        if change.table == SCHEMA_TABLE {
+            match (Definition::of(&change.before), Definition::of(&change.after)) {
+                (Some(old), Some(new)) => self.alter(old, new),
+                // `CREATE TABLE` fills in an empty row.
+                (None, Some(created)) => _ = self.0.remove(&created.name),
+                (_, None) => {}
+            }
+            return Vec::new();
+        }
+        let Some(earlier) = self.0.get(&change.table.to_ascii_lowercase()) else { return vec![change] };
+        let first_name = |name: &String| earlier.columns.get(&name.to_ascii_lowercase()).unwrap_or(name).clone();
+        let mut spellings = vec![change.columns.clone(), change.columns.iter().map(first_name).collect()];
+        spellings.dedup();
+        let mut changes = Vec::new();
+        for table in earlier.names.iter().chain([&change.table]) {
+            let under =
+                |columns: &Vec<String>| Change { table: table.clone(), columns: columns.clone(), ..change.clone() };
+            changes.extend(spellings.iter().map(under));
+        }
+        changes
+    }
+
+    fn alter(&mut self, old: Definition, new: Definition) {
+        let mut earlier = self.0.get(&old.name).cloned().unwrap_or_default();
+        // With another number of columns, one was added or dropped, and none was renamed.
+        if old.columns.len() == new.columns.len() {
+            let first_names = old.columns.into_iter().map(|name| earlier.columns.get(&name).cloned().unwrap_or(name));
+            earlier.columns = new.columns.into_iter().zip(first_names).filter(|(now, first)| now != first).collect();
+        }
+        // The old name keeps its entry, because an undo may swap two names in one statement.
+        earlier.names.insert(old.name);
+        earlier.names.remove(&new.name);
+        self.0.insert(new.name, earlier);
+    }
+}
+
+impl Definition {
+    fn of(row: &[Value]) -> Option<Self> {
+        let text = |at: usize| match &row.get(at)?.kind {
+            Some(Kind::Text(text)) => Some(String::from_utf8_lossy(text).to_ascii_lowercase()),
+            _ => None,
+        };
+        let [kind, name, sql] = [0, 1, 4].map(text);
+        (kind? == "table").then_some(Self { name: name?, columns: TableDefinition(&sql?).columns() })
+    }
+}
