@@ -165,6 +165,8 @@ const CHANGES: &[(&str, &str)] = &[
          pOut->u.i = v;\n      break;\n    }\n    rc = SQLITE_OK;\n\
          #ifndef SQLITE_OMIT_AUTOINCREMENT\n    if( pOp->p3 ){\n      /* Assert that P3",
     ),
+    // In a table that has the largest rowid, the server may also supply the random candidates.
+    ("sqlite3_randomness(sizeof(v), &v);", "if( !rqlite_draw_rowid(&v) ) sqlite3_randomness(sizeof(v), &v);"),
     // The VFS may ask that journals in memory move to temporary files when they grow: see `journalMemory` in
     // `src/stand-ins/sqlite/pages.c`.
     (

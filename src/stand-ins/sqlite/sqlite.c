@@ -140,6 +140,7 @@ static int mayClearTable(struct sqlite3*);
 static int isWatched(struct sqlite3*);
 static void reportVirtualWrite(struct Vdbe*, const struct VdbeOp*, long long);
 static int chooseRowid(struct Vdbe*, const struct VdbeOp*, struct VdbeCursor*, long long*);
+int rqlite_draw_rowid(long long*);
 static int sparesChildren(struct sqlite3*);
 static void deleteRowsBeforeDrop(struct Parse*, struct SrcList*, struct Table*);
 static int isHiddenFunction(struct sqlite3*, struct FuncDef*);

@@ -13,6 +13,12 @@ pub trait RowidChooser {
 
     /// Called if the table already has a row with the chosen rowid. SQLite then makes its own choice.
     fn note_taken(&mut self, table: &[u8]);
+
+    /// Returns the random number from which SQLite makes its next candidate, in a table that has the largest rowid.
+    /// `None`: SQLite draws the number itself.
+    fn draw(&mut self) -> Option<i64> {
+        None
+    }
 }
 
 thread_local! {
@@ -57,4 +63,13 @@ unsafe extern "C" fn rqlite_rowid_is_taken(table: *const c_char) {
         // SAFETY: as above.
         unsafe { chooser.as_mut().note_taken(CStr::from_ptr(table).to_bytes()) }
     }
+}
+
+#[unsafe(no_mangle)]
+unsafe extern "C" fn rqlite_draw_rowid(out: *mut i64) -> c_int {
+    // SAFETY: `choosing` has borrowed the chooser, which runs no SQL.
+    let Some(drawn) = CHOOSER.get().and_then(|mut chooser| unsafe { chooser.as_mut().draw() }) else { return 0 };
+    // SAFETY: SQLite passes the address of a local variable.
+    unsafe { out.write(drawn) };
+    1
 }
