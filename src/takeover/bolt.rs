@@ -7,7 +7,7 @@
 use std::io::{self, Read};
 use std::vec;
 
-use super::error::invalid;
+use super::error::{invalid, unknown};
 use super::region::Region;
 use rqlite_base::world::File;
 
@@ -26,6 +26,20 @@ const DEPTH_MAX: usize = 64;
 
 /// Maximum length of a name or a value in the bucket `conf`.
 const SETTING_MAX: u64 = 1024;
+
+/// The buckets of `raft.db`, and the names in `conf`. Apart from Raft's term and vote, those are notes of older releases,
+/// such as the time of the last VACUUM.
+const BUCKETS: [&str; 2] = ["conf", "logs"];
+const SETTINGS: [&str; 8] = [
+    "CurrentTerm",
+    "LastVoteCand",
+    "LastVoteTerm",
+    "rqlite_applied_index",
+    "rqlite_base_optimize",
+    "rqlite_base_vacuum",
+    "rqlite_last_optimize",
+    "rqlite_last_vacuum",
+];
 
 /// A BoltDB file.
 pub(crate) struct Bolt {
@@ -81,16 +95,12 @@ impl Bolt {
 
     /// Returns the entries of the log.
     pub(crate) fn logs(&self) -> io::Result<Cursor<'_>> {
-        self.bucket(*b"logs")
+        self.bucket("logs")
     }
 
     /// Returns a short value that Raft keeps beside its log, such as its vote.
     pub(crate) fn setting(&self, name: &str) -> io::Result<Option<Vec<u8>>> {
-        let short = |region: Region<'_>| {
-            let mut bytes = Vec::new();
-            region.take(SETTING_MAX).read_to_end(&mut bytes).map(|_| bytes)
-        };
-        let mut pairs = self.bucket(*b"conf")?;
+        let mut pairs = self.bucket("conf")?;
         while let Some((key, value)) = pairs.pair()? {
             if short(key)? == name.as_bytes() {
                 return short(value).map(Some);
@@ -99,10 +109,20 @@ impl Bolt {
         Ok(None)
     }
 
-    fn bucket(&self, wanted: [u8; 4]) -> io::Result<Cursor<'_>> {
-        let mut buckets = self.cursor(vec![Element::Page(self.meta.root)]);
-        while let Some((mut name, mut bucket)) = buckets.pair()? {
-            if name.left() != 4 || name.array()? != wanted {
+    /// Fails if this `raft.db` has a bucket or a setting that isn't known.
+    pub(crate) fn check_names(&self) -> io::Result<()> {
+        self.buckets().check_keys("bucket", &BUCKETS)?;
+        self.bucket("conf")?.check_keys("setting", &SETTINGS)
+    }
+
+    fn buckets(&self) -> Cursor<'_> {
+        self.cursor(vec![Element::Page(self.meta.root)])
+    }
+
+    pub(crate) fn bucket(&self, wanted: &str) -> io::Result<Cursor<'_>> {
+        let mut buckets = self.buckets();
+        while let Some((name, mut bucket)) = buckets.pair()? {
+            if short(name)? != wanted.as_bytes() {
                 continue;
             }
             let root = number(&bucket.array::<16>()?[..8]);
@@ -110,7 +130,7 @@ impl Bolt {
             let root = if root == 0 { elements(bucket)? } else { vec![Element::Page(root)] };
             return Ok(self.cursor(root));
         }
-        Err(invalid(format!("it has no bucket \"{}\"", wanted.escape_ascii())))
+        Err(invalid(format!("it has no bucket \"{wanted}\"")))
     }
 
     fn cursor<'a>(&'a self, root: Vec<Element<'a>>) -> Cursor<'a> {
@@ -147,6 +167,16 @@ impl<'a> Cursor<'a> {
         Ok(Some((index, value)))
     }
 
+    fn check_keys(mut self, kind: &str, known: &[&str]) -> io::Result<()> {
+        while let Some((key, _)) = self.pair()? {
+            let key = short(key)?;
+            if !known.iter().any(|name| key == name.as_bytes()) {
+                return Err(unknown(format!("it has the unknown {kind} \"{}\"", key.escape_ascii())));
+            }
+        }
+        Ok(())
+    }
+
     fn pair(&mut self) -> io::Result<Option<(Region<'a>, Region<'a>)>> {
         while let Some(page) = self.path.last_mut() {
             match page.next() {
@@ -163,6 +193,12 @@ impl<'a> Cursor<'a> {
         }
         Ok(None)
     }
+}
+
+/// Reads a name, or a value of the bucket `conf`.
+fn short(region: Region<'_>) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    region.take(SETTING_MAX).read_to_end(&mut bytes).map(|_| bytes)
 }
 
 /// Returns the meta page at `offset`, if it is valid.

@@ -13,10 +13,12 @@ use rmp::Marker;
 use rmpv::Value;
 use serde::{Deserialize, Serialize};
 
-use super::error::invalid;
+use super::error::{invalid, is_unknown, unknown};
+use super::fields::{self, unknown_field, varint};
 use super::region::Region;
+use rqlite_base::escape;
 use rqlite_db::command::{self, Parameter};
-use rqlite_db::rqlite::{Request, Text};
+use rqlite_db::rqlite::{Request, Stamp, Text};
 
 /// Maximum size of a request, which is held in memory whole, as it was in rqlite. SQLite accepts no longer SQL.
 const REQUEST_MAX: u64 = 1 << 30;
@@ -56,8 +58,8 @@ pub(crate) enum Content<'a> {
     Request(Request),
     /// A file that replaces the database.
     Load(Load<'a>),
-    /// An entry that this reader doesn't support. The string describes it for an error message.
-    Unknown(String),
+    /// A part of a load in chunks, which only old releases wrote. It can't be replayed.
+    Chunk,
 }
 
 /// The database file of a load, as a stream. The gzip checksum is verified when the end of the stream is reached.
@@ -95,6 +97,12 @@ struct WireRequest {
     timeout_ns: i64,
     #[prost(bool, tag = "4")]
     rollback_on_error: bool,
+    #[prost(bool, tag = "6")]
+    uses_times: bool,
+    #[prost(bytes = "bytes", tag = "7")]
+    seed: Bytes,
+    #[prost(bool, tag = "8")]
+    uses_seed: bool,
 }
 
 #[derive(Message)]
@@ -105,6 +113,14 @@ struct WireStatement {
     parameters: Vec<WireParameter>,
     #[prost(bool, tag = "3")]
     is_query: bool,
+    #[prost(message, optional, tag = "6")]
+    received: Option<WireTime>,
+}
+
+#[derive(Message)]
+struct WireTime {
+    #[prost(int64, tag = "1")]
+    unix_ns: i64,
 }
 
 #[derive(Message)]
@@ -151,17 +167,12 @@ impl Configuration {
 }
 
 impl<'a> Entry<'a> {
-    /// Decodes the entry that the log has at `index`.
+    /// Decodes the entry that the log has at `index`. Fails if the entry has anything that this reader doesn't know.
     pub(crate) fn decode(index: u64, value: Region<'a>) -> io::Result<Self> {
-        Self::read(index, value, true).map_err(|error| in_entry(index, error))
+        Self::read(index, value).map_err(|error| in_entry(index, error))
     }
 
-    /// Like [`Self::decode`], but doesn't read the body of a request, and returns an empty request instead.
-    pub(crate) fn outline(index: u64, value: Region<'a>) -> io::Result<Self> {
-        Self::read(index, value, false)
-    }
-
-    fn read(index: u64, mut value: Region<'a>, reads_request: bool) -> io::Result<Self> {
+    fn read(index: u64, mut value: Region<'a>) -> io::Result<Self> {
         let mut own_index = None;
         let mut term = None;
         let mut kind = None;
@@ -174,7 +185,12 @@ impl<'a> Entry<'a> {
                 Some("Term") => term = small_value(&mut value)?.as_u64(),
                 Some("Type") => kind = small_value(&mut value)?.as_u64(),
                 Some("AppendedAt") => time_ms = time(&small_value(&mut value)?),
-                _ => drop(small_value(&mut value)?),
+                Some("Extensions") => {
+                    if bytes(&mut value)?.left() > 0 {
+                        return Err(unknown("has something in the field Extensions"));
+                    }
+                }
+                name => return Err(unknown_name(name)),
             }
         }
         let (Some(term), Some(kind), Some(mut data)) = (term, kind, data) else {
@@ -184,10 +200,10 @@ impl<'a> Entry<'a> {
             return Err(invalid("it doesn't fit its place"));
         }
         let content = match kind {
-            0 => command(data, reads_request)?,
+            0 => command(data)?,
             1 | 4 => Content::Nothing,
-            5 => Content::Members(configuration(&small_value(&mut data)?).members()?),
-            other => Content::Unknown(format!("has the unknown type {other}")),
+            5 => Content::Members(configuration(&small_value(&mut data)?)?.members()?),
+            other => return Err(unknown(format!("has the unknown type {other}"))),
         };
         Ok(Self { position: LogPosition { term, index }, time_ms, content })
     }
@@ -197,52 +213,70 @@ impl Read for Load<'_> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         match self.0.read(into)? {
             0 if self.0.limit() > 0 => Err(io::ErrorKind::UnexpectedEof.into()),
-            0 => io::copy(self.0.get_mut(), &mut io::sink()).map(|_| 0),
+            0 => next_key(self.0.get_mut())?.map_or(Ok(0), |key| Err(unknown_field(key, "load"))),
             length => Ok(length),
         }
     }
 }
 
-/// Adds the entry's index to an error that indicates damage. Returns other errors unchanged.
+/// Adds the entry's index to an error about its content. Returns other errors unchanged.
 pub(crate) fn in_entry(index: u64, error: io::Error) -> io::Error {
     use io::ErrorKind::{InvalidData, InvalidInput, UnexpectedEof};
     match error.kind() {
+        _ if is_unknown(&error) => unknown(format!("entry {index} of its log {error}")),
         InvalidData | InvalidInput | UnexpectedEof => invalid(format!("entry {index} of its log is damaged ({error})")),
         _ => error,
     }
 }
 
-fn command(mut data: Region<'_>, reads_request: bool) -> io::Result<Content<'_>> {
+fn command(mut data: Region<'_>) -> io::Result<Content<'_>> {
     let mut kind = 0;
     let mut body = data.split(0)?;
     let mut is_gzipped = false;
-    while data.left() > 0 {
+    let mut is_skipped = false;
+    while let Some(key) = next_key(&mut data)? {
         // A protobuf key, written in octal: the first digit is the field's number, and the last digit is its wire type,
         // 0 for a varint or 2 for a length followed by bytes.
-        match (varint(&mut data)?, varint(&mut data)?) {
-            (0o10, number) => kind = number,
-            (0o22, length) => body = data.split(length)?,
-            (0o30, number) => is_gzipped = number != 0,
-            (key, _) => return Ok(Content::Unknown(format!("has the unknown field {}", key >> 3))),
+        match key {
+            0o10 => kind = varint(&mut data)?,
+            0o22 => {
+                let length = varint(&mut data)?;
+                body = data.split(length)?;
+            }
+            0o30 => is_gzipped = varint(&mut data)? != 0,
+            0o40 => is_skipped = varint(&mut data)? != 0,
+            _ => return Err(unknown_field(key, "command")),
         }
     }
-    Ok(match kind {
-        1 | 3 => Content::Nothing,
-        2 | 6 if !reads_request => Content::Request(Request::default()),
-        2 | 6 if is_gzipped => Content::Request(request(GzDecoder::new(body), kind == 6)?),
-        2 | 6 => Content::Request(request(body, kind == 6)?),
+    let content = match kind {
+        1 => message(body, is_gzipped, &fields::READ).map(|_| Content::Nothing)?,
+        2 => Content::Request(request(message(body, is_gzipped, &fields::EXECUTE)?, false)?),
+        3 => message(body, is_gzipped, &fields::NO_OP).map(|_| Content::Nothing)?,
         4 => load(GzDecoder::new(body))?,
-        7 => Content::Unknown("is a load in chunks, of an old version".into()),
-        other => Content::Unknown(format!("is the unknown command {other}")),
-    })
+        6 => Content::Request(request(message(body, is_gzipped, &fields::READ)?, true)?),
+        7 => Content::Chunk,
+        other => return Err(unknown(format!("is the unknown command {other}"))),
+    };
+    Ok(if is_skipped { Content::Nothing } else { content })
 }
 
-fn request(body: impl Read, may_read: bool) -> io::Result<Request> {
+/// Reads the `body` of a command, and checks that it has only the fields of its `shape`.
+fn message(body: Region<'_>, is_gzipped: bool, shape: &fields::Shape) -> io::Result<Bytes> {
     let mut bytes = Vec::new();
-    if body.take(REQUEST_MAX).read_to_end(&mut bytes)? as u64 == REQUEST_MAX {
+    let length = if is_gzipped {
+        GzDecoder::new(body).take(REQUEST_MAX).read_to_end(&mut bytes)?
+    } else {
+        body.take(REQUEST_MAX).read_to_end(&mut bytes)?
+    };
+    if length as u64 == REQUEST_MAX {
         return Err(invalid("it is larger than 1 GiB"));
     }
-    let body = Body::decode(Bytes::from(bytes)).map_err(|error| invalid(error.to_string()))?;
+    shape.check(&bytes)?;
+    Ok(bytes.into())
+}
+
+fn request(body: Bytes, may_read: bool) -> io::Result<Request> {
+    let body = Body::decode(body).map_err(|error| invalid(error.to_string()))?;
     let request = body.request.ok_or_else(|| invalid("it has no request"))?;
     let parameter = |WireParameter { value, name }| {
         let value = value.map(|value| match value {
@@ -254,10 +288,22 @@ fn request(body: impl Read, may_read: bool) -> io::Result<Request> {
         });
         Parameter { value, name, is_spelled: false }
     };
-    let text = |WireStatement { sql, parameters, is_query }| Text {
-        sql,
-        parameters: parameters.into_iter().map(parameter).collect(),
-        is_query,
+    let stamp = if request.uses_seed || !request.seed.is_empty() {
+        Stamp::Seed
+    } else if request.uses_times || request.statements.iter().any(|statement| statement.received.is_some()) {
+        Stamp::Time
+    } else {
+        Stamp::Nothing
+    };
+    let uses_times = request.uses_times;
+    let text = |WireStatement { sql, parameters, is_query, received }| {
+        let time_ns = received.map(|time| time.unix_ns).filter(|time_ns| uses_times && *time_ns != 0);
+        Text {
+            sql,
+            parameters: parameters.into_iter().map(parameter).collect(),
+            is_query,
+            time_ms: time_ns.map(|time_ns| (time_ns / 1_000_000) as u64),
+        }
     };
     Ok(Request {
         texts: request.statements.into_iter().map(text).collect(),
@@ -265,30 +311,27 @@ fn request(body: impl Read, may_read: bool) -> io::Result<Request> {
         may_read,
         rolls_back: request.rollback_on_error,
         timeout: Duration::from_nanos(request.timeout_ns.try_into().unwrap_or(0)),
+        seed: (request.uses_seed && !request.seed.is_empty()).then_some(request.seed),
+        stamp,
     })
 }
 
 fn load(mut body: GzDecoder<Region<'_>>) -> io::Result<Content<'_>> {
-    let mut key = [0];
-    let length = match (body.read(&mut key)?, key) {
-        (0, _) => 0,
-        (_, [0o12]) => varint(&mut body)?,
-        _ => return Err(invalid("it loads no file")),
+    let length = match next_key(&mut body)? {
+        None => 0,
+        Some(0o12) => varint(&mut body)?,
+        Some(key) => return Err(unknown_field(key, "load")),
     };
     Ok(Content::Load(Load(Box::new(body).take(length))))
 }
 
-fn varint(from: &mut impl Read) -> io::Result<u64> {
-    let mut number = 0;
-    for shift in (0..64).step_by(7) {
-        let mut byte = [0];
-        from.read_exact(&mut byte)?;
-        number |= u64::from(byte[0] & 0x7f) << shift;
-        if byte[0] < 0x80 {
-            return Ok(number);
-        }
+/// Reads the key of the next protobuf field. Returns `None` at the end of the message.
+fn next_key(from: &mut impl Read) -> io::Result<Option<u64>> {
+    let mut first = [0];
+    if from.read(&mut first)? == 0 {
+        return Ok(None);
     }
-    Err(invalid("a number is too long"))
+    varint(&mut Read::chain(&first[..], from)).map(Some)
 }
 
 /// Skips a MessagePack byte string, and returns the region that holds its bytes.
@@ -318,13 +361,30 @@ fn unpacking(error: rmpv::decode::Error) -> io::Error {
 
 /// Converts the members in a log entry. A server that lacks a field gets an empty name, so that
 /// [`Configuration::members`] rejects the list.
-fn configuration(value: &Value) -> Configuration {
+fn configuration(value: &Value) -> io::Result<Configuration> {
+    let servers = value["Servers"].as_array();
+    check_names(value, &["Servers"])?;
+    servers.into_iter().flatten().try_for_each(|server| check_names(server, &["Address", "ID", "Suffrage"]))?;
     let server = |server: &Value| {
         let suffrage = server["Suffrage"].as_u64();
         let text = |name: &str| suffrage.and(server[name].as_str()).unwrap_or_default().into();
         Server { id: text("ID"), address: text("Address"), suffrage: suffrage.unwrap_or_default() }
     };
-    Configuration { servers: value["Servers"].as_array().map(|servers| servers.iter().map(server).collect()) }
+    Ok(Configuration { servers: servers.map(|servers| servers.iter().map(server).collect()) })
+}
+
+/// Fails if `map` has a field whose name isn't among the `known` ones.
+fn check_names(map: &Value, known: &[&str]) -> io::Result<()> {
+    let mut names = map.as_map().into_iter().flatten().map(|(name, _)| name.as_str());
+    match names.find(|name| !name.is_some_and(|name| known.contains(&name))) {
+        Some(name) => Err(unknown_name(name)),
+        None => Ok(()),
+    }
+}
+
+/// Returns the error for an unknown field in MessagePack. `name` is `None` if it isn't a text.
+fn unknown_name(name: Option<&str>) -> io::Error {
+    unknown(format!("has the unknown field \"{}\"", escape::line(name.unwrap_or_default())))
 }
 
 /// Converts a timestamp to milliseconds since 1970. The timestamp has one of MessagePack's three formats, or Go's own

@@ -35,7 +35,7 @@ const GUARD: &str = "This is a data directory of rqlited, the server in Rust. Th
 
 /// The files and directories of rqlite, besides its log. `extensions` isn't listed and stays in place, because both
 /// programs refill it at each start.
-pub const NAMES_OF_RQLITE: [&str; 9] = [
+pub const NAMES_OF_RQLITE: [&str; 10] = [
     snapshot::V10,
     snapshot::V8,
     "db.sqlite",
@@ -45,6 +45,7 @@ pub const NAMES_OF_RQLITE: [&str; 9] = [
     "wal-staging",
     "raft",
     "cdc",
+    "metrics",
 ];
 
 /// The files and directories of one of our nodes. `node.json` is moved last, so as long as it is there, the move isn't
@@ -371,6 +372,8 @@ fn check_undo(disk: &dyn Disk, path: &Path) -> Result<(), Error> {
         }
         (_, Some(kept)) => match Survey::read(disk, &kept) {
             Err(Error::Damaged { path, why }) => format!("{}: {why}", path.display()),
+            // An earlier release may have taken over files that this one refuses. rqlite can use them all the same.
+            Err(Error::Unprovable(_)) => return Ok(()),
             read => return read.map(drop),
         },
     };

@@ -15,10 +15,14 @@ pub mod survey;
 pub mod together;
 
 mod bolt;
+mod changes;
+mod comparison;
 mod differences;
 mod election;
 mod entry;
 mod error;
+mod fields;
+mod layout;
 mod lockstep;
 mod place;
 mod region;

@@ -1,14 +1,14 @@
 //! Walks through the log and the WAL of rqlite's `db.sqlite` side by side, to find out how much of the log that file
 //! contains.
 //!
-//! A replay generates other random keys than rqlite did, so a later write that refers to such a key finds no row in the
-//! replay. From then on, neither the tables of the replay nor its number of commits prove much. The walk avoids this by
-//! trying each request on the state that rqlite really had before that request. If the request commits, its result is
-//! discarded, and rqlite's next commit is taken from the WAL instead.
+//! If the log lacks seeds, a replay generates other random keys than rqlite did, so a later write that refers to such a
+//! key finds no row in the replay. From then on, neither the tables of the replay nor its number of commits prove much.
+//! The walk avoids this by trying each request on the state that rqlite really had before that request. If the request
+//! commits, its result is discarded, and rqlite's next commit is taken from the WAL instead.
 //!
-//! In the walk, requests see a later time than they did in rqlite. A request that only stores the current time
-//! therefore always commits here. In rqlite, it may have stored the same second again, which changes nothing and writes
-//! no commit. The walk's count of commits can thus be higher than rqlite's, but never lower.
+//! In the walk, requests without a logged time see a later time than they did in rqlite. A request that only stores the
+//! current time therefore always commits here. In rqlite, it may have stored the same second again, which changes
+//! nothing and writes no commit. The walk's count of commits can thus be higher than rqlite's, but never lower.
 
 use super::Error;
 use super::replay::{SHIFT_MS, copy, create};
@@ -49,7 +49,7 @@ fn try_requests(work: &Work<'_>, served: &Served, commits: u64) -> Result<Option
     loop {
         create(disk, &own_wal)?;
         let mut pass = work.open(requests, SHIFT_MS)?;
-        pass.keep_main_file()?;
+        pass.keep_main_file();
         session.map(|session| pass.resume(session)).transpose()?;
         pass.advance(1)?;
         idle.append(&mut pass.idle);

@@ -12,6 +12,8 @@ use rqlite_db::rqlite::{Contents, Session};
 #[derive(Clone)]
 pub(crate) struct Stop {
     pub commits: u64,
+    /// Whether the last request has gone on to make further commits. A replay can't be continued from such a stop.
+    pub is_within_request: bool,
     /// How many requests have run.
     pub requests: u64,
     pub session: Option<Session>,
@@ -21,12 +23,13 @@ pub(crate) struct Stop {
 impl Stop {
     /// Runs `pass` until its number of commits reaches `commits`, and reads its tables.
     pub(crate) fn after(pass: &mut Pass<'_>, commits: u64) -> Result<Self, Error> {
-        pass.advance(commits)?;
+        let contents = pass.contents_after(commits)?;
         Ok(Self {
-            commits: pass.commits(),
+            commits: pass.commits().min(commits),
+            is_within_request: pass.commits() > commits,
             requests: pass.requests(),
             session: pass.session(),
-            contents: pass.contents()?,
+            contents,
         })
     }
 

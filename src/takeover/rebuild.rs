@@ -1,28 +1,23 @@
-//! Builds the database with which the cluster continues. rqlite leaves two sources for it: the snapshot with the log,
-//! and `db.sqlite`.
+//! Builds the database with which the cluster continues.
 //!
-//! The snapshot and the log are durable and complete, but a replay of them only imitates rqlite. `db.sqlite` is exactly
-//! what rqlite computed, but may lack the last entries of the log. This module therefore looks for the *place* of
-//! `db.sqlite`, the point in the log up to which it is complete, and accepts only a place that a comparison of both
-//! sources confirms. `docs/design/takeover.md#the-comparison` explains each kind of evidence.
+//! Releases of rqlite differ in some rules of execution, and no file names the release. If a replay meets a rule that is
+//! open, the comparison with `db.sqlite` is therefore repeated for each way to answer it. The result counts only if all
+//! answers that `db.sqlite` allows give the same tables. See `docs/design/takeover.md#the-rules-of-releases`.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 
 use super::Error;
-use super::differences::Differences;
-use super::lockstep;
-use super::place::{self, Stop};
-use super::replay::{Failures, Pass, failed};
-use super::served::{self, Reading, Served};
-use super::snapshot::unfinished_merge;
-use super::staging;
+use super::comparison::{Account, Comparison, Verdict};
+use super::replay::failed;
+use super::served::Served;
 use super::survey::Survey;
 use super::work::Work;
 use rqlite_base::world::World;
 use rqlite_base::world::disk::FREE_MIN;
 use rqlite_db::check;
-use rqlite_db::rqlite::{Contents, Replay, Rules};
+use rqlite_db::rqlite::{Contents, Guess, Replay, Rules};
 
 /// The source that an operator chooses with `-takeover-from`, if `db.sqlite` and the replay differ and nothing shows
 /// which is right.
@@ -55,11 +50,13 @@ pub struct Rebuilt {
 pub fn rebuild(world: &World, survey: &Survey, options: Options, file: &Path) -> Result<Rebuilt, Error> {
     let disk = &*world.disk;
     check_space(world, survey, file.parent().expect("a file has a directory"))?;
-    let comparison = Comparison(Work::new(world, survey, options.foreign_keys, file)?);
-    let Account { evidence, warnings } = match (comparison.run()?, options.source) {
+    let mut salt = [0; 16];
+    world.entropy.fill(&mut salt);
+    let trials = Trials { world, survey, foreign_keys: options.foreign_keys, salt, file };
+    let Account { evidence, warnings } = match (trials.decide()?, options.source) {
         (Verdict::Proved(account), _) => account,
-        (Verdict::Open(why), None) => return Err(Error::Undecided(why)),
-        (Verdict::Open(why), Some(source)) => comparison.take(source, why)?,
+        (Verdict::Refuted(why) | Verdict::Open(why), None) => return Err(Error::Undecided(why)),
+        (Verdict::Refuted(why) | Verdict::Open(why), Some(source)) => trials.take(source, why)?,
     };
     check::prepare(disk, file).map_err(|error| Error::io(file)(io::Error::other(error)))?;
     Ok(Rebuilt { bytes: disk.stat(file).map_err(Error::io(file))?.size, evidence, warnings })
@@ -67,8 +64,7 @@ pub fn rebuild(world: &World, survey: &Survey, options: Options, file: &Path) ->
 
 /// Reads all tables of the `file` that [`rebuild`] has written.
 pub fn contents(world: &World, file: &Path) -> Result<Contents, Error> {
-    let read = Replay::open(&*world.disk, file, Rules { foreign_keys: false, is_v10: false })
-        .and_then(|replay| replay.contents());
+    let read = Replay::open(&*world.disk, file, Rules::default()).and_then(|replay| replay.contents());
     let contents = read.map_err(failed(file, file))?;
     // Opening the file has created a WAL, so the file has to be prepared for the store again.
     check::prepare(&*world.disk, file).map_err(|error| Error::io(file)(io::Error::other(error)))?;
@@ -95,210 +91,95 @@ pub fn check_space(world: &World, survey: &Survey, directory: &Path) -> Result<(
     }
 }
 
-enum Verdict {
-    /// The evidence is sufficient, and the work file contains the result.
-    Proved(Account),
-    /// The evidence is insufficient. The string says why.
-    Open(String),
+/// Compares `db.sqlite` with a replay for each [`Guess`] of the rules.
+struct Trials<'a> {
+    world: &'a World,
+    survey: &'a Survey,
+    foreign_keys: bool,
+    /// All trials draw the same numbers where the log lacks a seed, so that their results differ only by the rules.
+    salt: [u8; 16],
+    file: &'a Path,
 }
 
-struct Account {
-    evidence: String,
-    warnings: Vec<String>,
+/// What a trial has shown about its guess.
+#[derive(Debug, PartialEq)]
+enum Outcome<T> {
+    /// The guess fits `db.sqlite`, and gives these tables.
+    Gives(T),
+    Refuted,
+    /// The guess may be right, but its result is unknown.
+    Open,
 }
 
-/// Compares `db.sqlite` with a replay, trying each kind of evidence in turn. If the verdict is [`Verdict::Proved`], the
-/// work file contains the result.
-struct Comparison<'a>(Work<'a>);
-
-impl Comparison<'_> {
-    fn run(&self) -> Result<Verdict, Error> {
-        let work = &self.0;
-        let disk = &*self.0.world.disk;
-        let served = match Served::find(disk, &work.survey.directory) {
-            Err(Error::Damaged { why, .. }) => return self.replay_unchecked(&why),
-            served => served?,
-        };
-        // After a clean shutdown there is no WAL and no request to replay. Comparing the pages is then enough, and no
-        // table has to be read.
-        if served.wal_path().is_none() && work.requests()?.next()?.is_none() {
-            work.replay()?;
-            if work.starts_like(&served) {
-                return Ok(
-                    self.replayed("the log has no later writes, and db.sqlite has the same pages".into(), Vec::new())
-                );
-            }
+impl<'a> Trials<'a> {
+    /// If the verdict is [`Verdict::Proved`], the file contains the result.
+    fn decide(&self) -> Result<Verdict, Error> {
+        let likeliest = Guess::new(self.survey.release);
+        let first = self.compare(&likeliest)?;
+        if likeliest.open_rules().is_empty() {
+            return Ok(first);
         }
-        if staging::proves_complete(work, &served)? {
-            let evidence = "db.sqlite is taken, since wal-staging shows that it has all writes".into();
-            return Ok(Verdict::Proved(Account { evidence, warnings: work.write_served(&served)? }));
+        let mut guesses = vec![likeliest];
+        let mut outcomes = vec![self.outcome(&first)?];
+        loop {
+            let is_new = |guess: &Guess| !guesses.iter().any(|tried| tried.is_like(guess));
+            let Some(guess) = guesses.iter().flat_map(Guess::alternatives).find(is_new) else { break };
+            outcomes.push(self.outcome(&self.compare(&guess)?)?);
+            guesses.push(guess);
         }
-        let theirs = match served.read(disk, work.rules, work.file) {
-            Err(Error::Damaged { why, .. }) => return self.replay_unchecked(&why),
-            reading => reading?,
-        };
-        match self.compare_tables(&served, &theirs) {
-            Err(Error::Damaged { path, why }) if path == served.main.path => Ok(Verdict::Open(format!(
-                "rqlite's db.sqlite differs from a replay of its log, and is damaged ({why})"
-            ))),
-            verdict => verdict,
+        if let Some(chosen) = choose(&outcomes, self.complete_tables()?.as_ref()) {
+            return self.compare(&guesses[chosen]);
         }
-    }
-
-    fn compare_tables(&self, served: &Served, theirs: &Reading) -> Result<Verdict, Error> {
-        let work = &self.0;
-        let mut pass = work.begin(0)?;
-        // The number of commits in the WAL shows how far `db.sqlite` has got only if the WAL begins at the same state
-        // as the replay.
-        let is_counted = work.starts_like(served);
-        let counted = is_counted.then(|| Stop::after(&mut pass, theirs.commits)).transpose()?;
-        if counted.as_ref().is_some_and(|stop| stop.contents == theirs.contents) {
-            return self.replay_rest(pass);
+        if !outcomes.iter().any(|outcome| matches!(outcome, Outcome::Gives(_))) {
+            return Ok(first);
         }
-        let end = Stop::contents_at_end(&mut pass, counted.as_ref())?;
-        if end == theirs.contents {
-            return self.replay_rest(pass);
-        }
-        let idle = std::mem::take(&mut pass.idle);
-        drop(pass);
-        if let Some(why) = self.why_useless(served).filter(|_| !is_counted) {
-            return self.replay_unchecked(why);
-        }
-
-        let place = match counted.filter(|stop| stop.commits == theirs.commits) {
-            Some(stop) if place::fits(work, &theirs.contents, &stop, &end)? => Some(stop),
-            _ => None,
-        };
-        // A request that did nothing in the replay may have done something in rqlite. If it did, the tables match at
-        // this place only by coincidence. The walk finds out.
-        let idle_before = place.as_ref().map_or(&[][..], |place| &idle[..idle.len().min(place.requests as usize)]);
-        let needs_walk = is_counted && (place.is_none() || idle_before.contains(&true));
-        let walk = if needs_walk { lockstep::walk(work, served, theirs.commits)? } else { None };
-        let has_strayed =
-            walk.as_ref().is_some_and(|walk| idle_before.iter().zip(&walk.idle).any(|(ours, theirs)| ours > theirs));
-        if let Some(place) = place.filter(|_| !has_strayed)
-            && let Some(verdict) = self.continue_served(served, &theirs.contents, &place)?
-        {
-            return Ok(verdict);
-        }
-
-        let differences = Differences::of(&theirs.contents, &end).describe();
-        let lacks_from = walk.map(|walk| walk.lacks_from);
-        if lacks_from == Some(None) || (is_counted && theirs.commits == self.commits_max()?) {
-            let mut warnings = work.write_served(served)?;
-            warnings.push(format!(
-                "a replay of the log gives other data than rqlite's db.sqlite, which is taken: {differences}. If that has nothing to do \
-                 with time or chance, check that this node has the -fk, the extensions and the time zone that rqlite had"
-            ));
-            let evidence = "db.sqlite is taken, since its WAL has a commit for each write in the log".into();
-            return Ok(Verdict::Proved(Account { evidence, warnings }));
-        }
-        let end = work.survey.last_write.index;
-        let lacks = lacks_from.flatten().map(|from| format!(" and may lack the writes in entries {from} to {end}"));
+        let rules: BTreeSet<_> = guesses.iter().flat_map(Guess::open_rules).collect();
+        let rules: Vec<_> = rules.iter().map(ToString::to_string).collect();
         Ok(Verdict::Open(format!(
-            "rqlite's db.sqlite differs from a replay of its log ({differences}){}",
-            lacks.unwrap_or_default()
+            "the log has {}, whose effect depends on the release of rqlite. db.sqlite may lack the last writes",
+            rules.join(", and ")
         )))
     }
 
-    /// Decides whether to ignore a `db.sqlite` that differs from the replay, and whose main file isn't the replay's
-    /// starting point. Returns the reason if the file is useless as evidence.
-    fn why_useless(&self, served: &Served) -> Option<&'static str> {
-        let survey = self.0.survey;
-        let is_before_all = served.is_as_recorded == Some(true) || (survey.snapshot.is_none() && served.pages == 0);
-        if survey.last_load.is_some() && is_before_all {
-            return Some("it is from before the last load");
-        }
-        let is_snapshot_all = survey.writes == 0 && self.0.is_start_intact();
-        (is_snapshot_all && served.is_as_recorded != Some(true))
-            .then_some("it differs from the snapshot, and only that has a checksum which fits")
+    fn work(&self, guess: &Guess) -> Result<Work<'a>, Error> {
+        let rules = Rules { foreign_keys: self.foreign_keys, guess: guess.clone() };
+        Work::new(self.world, self.survey, rules, self.salt, self.file)
     }
 
-    /// Makes `db.sqlite` the result, and applies the log after `place` to it. `contents` are its tables. Requests that
-    /// did nothing in the replay are applied too, because they may refer to a random key that only `db.sqlite` has.
-    ///
-    /// Returns `None` if the rest of the log may depend on the state of rqlite's connection, such as a temporary table.
-    fn continue_served(&self, served: &Served, contents: &Contents, place: &Stop) -> Result<Option<Verdict>, Error> {
-        let mut warnings = self.0.write_served(served)?;
-        let mut requests = self.0.requests()?;
-        while requests.count < place.requests && requests.next()?.is_some() {}
-        let mut pass = self.0.open(requests, 0)?;
-        place.session.map(|session| pass.resume(session)).transpose()?;
-        pass.finish()?;
-        if place.session.is_none() && pass.requests() > place.requests {
+    fn compare(&self, guess: &Guess) -> Result<Verdict, Error> {
+        Comparison(self.work(guess)?).run()
+    }
+
+    /// Reads the result of the last comparison, which has ended with `verdict`.
+    fn outcome(&self, verdict: &Verdict) -> Result<Outcome<Contents>, Error> {
+        Ok(match verdict {
+            Verdict::Proved(_) => Outcome::Gives(contents(self.world, self.file)?),
+            Verdict::Refuted(_) => Outcome::Refuted,
+            Verdict::Open(_) => Outcome::Open,
+        })
+    }
+
+    /// Returns the tables of `db.sqlite`, if a graceful stop shows that it lacks no write. Such a stop leaves no WAL.
+    fn complete_tables(&self) -> Result<Option<Contents>, Error> {
+        let disk = &*self.world.disk;
+        if !self.survey.has_applied_all(disk) {
             return Ok(None);
         }
-        let more = pass.commits();
-        let failures = pass.close()?;
-        if failures.follow_attach {
-            return Ok(None);
-        }
-        if more > 0 {
-            warnings.extend([unchecked_end(more)].into_iter().chain(failures.warnings()));
-        }
-        let differences = Differences::of(contents, &place.contents).describe();
-        let evidence = format!(
-            "db.sqlite is taken, since a replay differs from it only in what depends on time or chance ({differences})"
-        );
-        Ok(Some(Verdict::Proved(Account { evidence, warnings })))
-    }
-
-    /// Replays the rest of the log in `pass`, whose tables have just been found equal to those of `db.sqlite`.
-    fn replay_rest(&self, mut pass: Pass<'_>) -> Result<Verdict, Error> {
-        let confirmed = pass.commits();
-        pass.failures = Failures::default();
-        pass.finish()?;
-        let evidence = "a replay of the log has the same tables as db.sqlite".to_string();
-        match pass.commits() - confirmed {
-            0 => {
-                let attached =
-                    "the log has an ATTACH of another file; that file isn't taken over, and this server refuses ATTACH";
-                let warnings = Vec::from_iter(pass.has_refused_attach().then(|| attached.into()));
-                pass.close().map(|_| self.replayed(evidence, warnings))
-            }
-            more => Ok(self.unless_attached(
-                format!("{evidence}, as far as that goes"),
-                vec![unchecked_end(more)],
-                pass.close()?,
-            )),
+        let read = Served::find(disk, &self.survey.directory)
+            .and_then(|served| served.wal_path().is_none().then(|| served.read(disk, self.file)).transpose());
+        match read {
+            Err(Error::Damaged { .. }) => Ok(None),
+            read => Ok(read?.map(|reading| reading.contents)),
         }
     }
 
-    /// Replays the log without a comparison. `why` is the reason why `db.sqlite` can't be used.
-    fn replay_unchecked(&self, why: &str) -> Result<Verdict, Error> {
-        let Survey { snapshot, directory, .. } = self.0.survey;
-        if snapshot.as_ref().is_some_and(|snapshot| snapshot.is_merging) {
-            return Err(unfinished_merge(directory));
-        }
-        let mut warnings = vec![format!("the result can't be compared with rqlite's own {}: {why}", served::NAME)];
-        warnings.extend(snapshot.iter().filter_map(|snapshot| snapshot.doubt()));
-        Ok(self.unless_attached("the log is replayed, with nothing to compare".into(), warnings, self.0.replay()?))
-    }
-
-    /// Returns the verdict for a replay with `failures` that `db.sqlite` can't confirm. They only cause warnings,
-    /// unless a statement has failed after an `ATTACH`.
-    fn unless_attached(&self, evidence: String, mut warnings: Vec<String>, failures: Failures) -> Verdict {
-        if failures.follow_attach {
-            let why = "the log attaches another database file, which a replay can't do, and db.sqlite doesn't show what the \
-                       statements after that did";
-            return Verdict::Open(why.into());
-        }
-        warnings.extend(failures.warnings());
-        self.replayed(evidence, warnings)
-    }
-
-    /// Returns the verdict that the replay, which is in the work file, is the result.
-    fn replayed(&self, evidence: String, warnings: Vec<String>) -> Verdict {
-        Verdict::Proved(Account { evidence, warnings: [self.0.start_warnings(), warnings].concat() })
-    }
-
-    /// Writes the `source` that the operator has chosen to the work file. `why` is the reason why the comparison
-    /// couldn't decide.
+    /// Writes the `source` that the operator has chosen to the file. `why` is the reason why the comparison couldn't
+    /// decide.
     fn take(&self, source: Source, why: String) -> Result<Account, Error> {
-        let work = &self.0;
+        let work = self.work(&Guess::new(self.survey.release))?;
         let (evidence, mut warnings) = match source {
             Source::File => {
-                let served = Served::find(&*work.world.disk, &work.survey.directory)?;
+                let served = Served::find(&*self.world.disk, &self.survey.directory)?;
                 ("db.sqlite is taken as it is, because of -takeover-from", work.write_served(&served)?)
             }
             Source::Log => {
@@ -312,22 +193,35 @@ impl Comparison<'_> {
         warnings.push(why);
         Ok(Account { evidence: evidence.into(), warnings })
     }
-
-    /// Returns an upper bound on the number of commits that rqlite has made for the requests.
-    fn commits_max(&self) -> Result<u64, Error> {
-        let mut requests = self.0.requests()?;
-        let mut commits = 0;
-        while let Some(request) = requests.next()? {
-            commits += request.commits_max();
-        }
-        Ok(commits)
-    }
 }
 
-fn unchecked_end(commits: u64) -> String {
-    format!(
-        "transactions at the end of the log that rqlite's db.sqlite lacks: {commits}. That is normal after a kill or a power failure. \
-         They are replayed, as rqlite would at its next start. Nothing confirms their results, and times and random values in them may \
-         differ from those that clients saw"
-    )
+/// Returns the position of an outcome that is certainly rqlite's result. `complete` has the tables of `db.sqlite`, if
+/// that is known to lack no write.
+fn choose<T: PartialEq>(outcomes: &[Outcome<T>], complete: Option<&T>) -> Option<usize> {
+    if let Some(complete) = complete {
+        return outcomes.iter().position(|outcome| matches!(outcome, Outcome::Gives(tables) if tables == complete));
+    }
+    let first = outcomes.iter().position(|outcome| matches!(outcome, Outcome::Gives(_)))?;
+    outcomes.iter().all(|outcome| *outcome == Outcome::Refuted || *outcome == outcomes[first]).then_some(first)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Outcome::{Gives, Open, Refuted};
+    use super::choose;
+
+    #[test]
+    fn a_guess_is_chosen_only_if_no_other_can_give_other_tables() {
+        assert_eq!(choose(&[Gives(1), Gives(1)], None), Some(0));
+        assert_eq!(choose(&[Refuted, Gives(2)], None), Some(1));
+        assert_eq!(choose(&[Gives(1), Gives(2)], None), None);
+        assert_eq!(choose(&[Gives(1), Open], None), None);
+        assert_eq!(choose::<u8>(&[Refuted, Refuted], None), None);
+    }
+
+    #[test]
+    fn a_complete_file_decides() {
+        assert_eq!(choose(&[Open, Gives(1), Gives(2)], Some(&2)), Some(2));
+        assert_eq!(choose(&[Gives(1), Gives(1)], Some(&2)), None);
+    }
 }

@@ -1,7 +1,7 @@
 //! Applies rqlite's log to a copy of its snapshot. SQLite modifies the files that it opens, so it never gets rqlite's
 //! originals.
 //!
-//! A [`Pass`] goes through the log once. It can pause after a given number of commits, so that [`super::rebuild`] can
+//! A [`Pass`] goes through the log once. It can pause after a given number of commits, so that [`super::comparison`] can
 //! compare its state with rqlite's own file.
 
 use std::collections::BTreeSet;
@@ -17,14 +17,14 @@ use super::survey::Survey;
 use rqlite_base::escape;
 use rqlite_base::world::{Disk, File, Open, World};
 use rqlite_db::check::CheckError;
-use rqlite_db::rqlite::{self, Contents, Replay, Request, Rules, Session};
+use rqlite_db::rqlite::{self, Contents, Replay, Request, Rules, Seed, Session};
 
 /// Prefixes of errors that may not have occurred in rqlite. A replay can't tell whether a name is misspelled, or was
 /// known to rqlite's SQLite but isn't to ours.
 const MISSING: [&str; 3] = ["no such function: ", "no such module: ", "no such collation sequence: "];
 const MISSING_SHOWN_MAX: usize = 10;
 
-/// An offset for the time that SQL sees. It changes every timestamp, whether that is in seconds or in milliseconds.
+/// An offset for the times that the log lacks. It changes every timestamp, whether that is in seconds or in milliseconds.
 pub(crate) const SHIFT_MS: u64 = 1001;
 
 /// The requests after the snapshot and after the last load, each [split](Request::split).
@@ -45,11 +45,19 @@ pub(crate) struct Pass<'a> {
     file: &'a Path,
     requests: Requests<'a>,
     replay: Replay,
-    /// Offset that is added to the time of each entry.
-    shift_ms: u64,
+    substitutes: Substitutes,
     pub failures: Failures,
     /// For each request that has run, whether it has failed or found no row.
     pub idle: Vec<bool>,
+}
+
+/// What a replay uses in place of the times and the seeds that the log lacks. Replays with equal substitutes give equal
+/// results.
+#[derive(Clone, Copy)]
+pub(crate) struct Substitutes {
+    /// Offset that is added to the time at which an entry was appended.
+    pub shift_ms: u64,
+    pub salt: [u8; 16],
 }
 
 /// What has failed in a replay, and may have succeeded in rqlite.
@@ -59,6 +67,17 @@ pub(crate) struct Failures {
     violations: u64,
     /// Whether a statement has failed after a refused `ATTACH` of a file, possibly because that file wasn't attached.
     pub follow_attach: bool,
+}
+
+impl Substitutes {
+    /// Returns the seed for the request with this `number`.
+    fn seed(&self, number: u64) -> Seed {
+        let mut seed = [0; 32];
+        seed[..16].copy_from_slice(&self.salt);
+        seed[16..24].copy_from_slice(&self.shift_ms.to_le_bytes());
+        seed[24..].copy_from_slice(&number.to_le_bytes());
+        seed
+    }
 }
 
 impl<'a> Requests<'a> {
@@ -95,10 +114,10 @@ impl<'a> Pass<'a> {
         file: &'a Path,
         rules: Rules,
         requests: Requests<'a>,
-        shift_ms: u64,
+        substitutes: Substitutes,
     ) -> Result<Self, Error> {
         let replay = Replay::open(&*world.disk, file, rules).map_err(failed(&requests.survey.log_path(), file))?;
-        Ok(Self { world, file, requests, replay, shift_ms, failures: Failures::default(), idle: Vec::new() })
+        Ok(Self { world, file, requests, replay, substitutes, failures: Failures::default(), idle: Vec::new() })
     }
 
     /// Returns how many transactions have changed the database so far.
@@ -126,8 +145,8 @@ impl<'a> Pass<'a> {
     }
 
     /// See [`Replay::keep_main_file`].
-    pub(crate) fn keep_main_file(&mut self) -> Result<(), Error> {
-        self.replay.keep_main_file().map_err(self.failed())
+    pub(crate) fn keep_main_file(&mut self) {
+        self.replay.keep_main_file();
     }
 
     /// Closes the file without a checkpoint, and returns the requests that are left.
@@ -139,20 +158,27 @@ impl<'a> Pass<'a> {
         self.replay.has_refused_attach()
     }
 
+    /// Like [`Self::advance`], and returns the tables as they were after that many commits, or else at the end of the log.
+    pub(crate) fn contents_after(&mut self, commits: u64) -> Result<Contents, Error> {
+        self.replay.watch(commits);
+        self.advance(commits)?;
+        self.replay.take_watched().map_or_else(|| self.contents(), Ok)
+    }
+
     /// Runs requests until there were at least `commits` commits, or the log ends.
     pub(crate) fn advance(&mut self, commits: u64) -> Result<(), Error> {
         while self.commits() < commits
             && let Some(request) = self.requests.next()?
         {
-            // rqlite has replaced most calls of time and random functions by values before it wrote the entry. The
-            // remaining calls, such as those in the defaults of columns, are evaluated again.
-            let mut seed = [0; 16];
-            self.world.entropy.fill(&mut seed);
+            // Releases that logged no time and no seed replaced most calls of time and random functions by values. The
+            // remaining calls, such as those in the defaults of columns, get the substitutes.
+            let seed = self.substitutes.seed(self.requests.count);
             let time_ms = self.requests.time_ms.unwrap_or_else(|| self.world.clock.now().as_millis());
+            let time_ms = time_ms + self.substitutes.shift_ms;
             let had_attach = self.has_refused_attach();
             let commits_before = self.commits();
             let changes_before = self.replay.changes();
-            let errors = self.replay.run(&request, time_ms + self.shift_ms, &seed).map_err(self.failed())?;
+            let errors = self.replay.run(&request, time_ms, &seed).map_err(self.failed())?;
             self.idle.push(
                 self.commits() == commits_before && (self.replay.changes() == changes_before || !errors.is_empty()),
             );
@@ -221,27 +247,21 @@ impl Failures {
 
 /// Writes the starting point of the [`Requests`] to `file`: the database of the last load, or else the snapshot, or
 /// else an empty file.
-pub(crate) fn write_start(
-    disk: &dyn Disk,
-    survey: &Survey,
-    bolt: &Bolt,
-    rules: Rules,
-    file: &Path,
-) -> Result<(), Error> {
+pub(crate) fn write_start(disk: &dyn Disk, survey: &Survey, bolt: &Bolt, file: &Path) -> Result<(), Error> {
     create(disk, &with_suffix(file, "-wal"))?;
     match (survey.last_load, &survey.snapshot) {
         (Some(index), _) => write_load(disk, survey, bolt, index, file),
-        (None, Some(snapshot)) => write_snapshot(disk, snapshot, rules, file),
+        (None, Some(snapshot)) => write_snapshot(disk, snapshot, file),
         (None, None) => create(disk, file).map(drop),
     }
 }
 
 /// Copies the snapshot's database to `file`, and applies its WALs.
-pub(crate) fn write_snapshot(disk: &dyn Disk, snapshot: &Snapshot, rules: Rules, file: &Path) -> Result<(), Error> {
+pub(crate) fn write_snapshot(disk: &dyn Disk, snapshot: &Snapshot, file: &Path) -> Result<(), Error> {
     copy(disk, &snapshot.database, file)?;
     for wal in &snapshot.wals {
         copy(disk, wal, &with_suffix(file, "-wal"))?;
-        Replay::open(disk, file, rules).and_then(Replay::close).map_err(failed(&wal.path, file))?;
+        Replay::open(disk, file, Rules::default()).and_then(Replay::close).map_err(failed(&wal.path, file))?;
     }
     Ok(())
 }

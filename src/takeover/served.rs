@@ -76,8 +76,8 @@ impl Served {
 
     /// Copies the database to `file`, and reads all its tables there. Fails with [`Error::Damaged`] if that is
     /// impossible.
-    pub(crate) fn read(&self, disk: &dyn Disk, rules: Rules, file: &Path) -> Result<Reading, Error> {
-        let replay = self.open_copy(disk, rules, file)?;
+    pub(crate) fn read(&self, disk: &dyn Disk, file: &Path) -> Result<Reading, Error> {
+        let replay = self.open_copy(disk, file)?;
         let failed = failed(&self.main.path, file);
         let wal = with_suffix(file, "-wal");
         let wal = disk.open(&wal, Open::Read).map_err(Error::io(&wal))?;
@@ -88,17 +88,17 @@ impl Served {
     }
 
     /// Writes the database to `file`, and checkpoints it, so that the file is complete without a WAL.
-    pub(crate) fn write(&self, disk: &dyn Disk, rules: Rules, file: &Path) -> Result<(), Error> {
-        self.open_copy(disk, rules, file)?.close().map_err(failed(&self.main.path, file))
+    pub(crate) fn write(&self, disk: &dyn Disk, file: &Path) -> Result<(), Error> {
+        self.open_copy(disk, file)?.close().map_err(failed(&self.main.path, file))
     }
 
-    fn open_copy(&self, disk: &dyn Disk, rules: Rules, file: &Path) -> Result<Replay, Error> {
+    fn open_copy(&self, disk: &dyn Disk, file: &Path) -> Result<Replay, Error> {
         copy(disk, &self.main, file)?;
         match &self.wal {
             Some(wal) => copy(disk, wal, &with_suffix(file, "-wal"))?,
             None => drop(create(disk, &with_suffix(file, "-wal"))?),
         }
-        Replay::open(disk, file, rules).map_err(failed(&self.main.path, file))
+        Replay::open(disk, file, Rules::default()).map_err(failed(&self.main.path, file))
     }
 }
 

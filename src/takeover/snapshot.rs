@@ -22,7 +22,7 @@ pub(crate) const V8: &str = "rsnapshots";
 const CHECKSUM: &str = ".crc32";
 
 /// The file in which rqlite lists the steps of a merge of snapshots, in JSON. It exists until the last step is done.
-const MERGE_PLAN: &str = "REAP_PLAN";
+pub(crate) const MERGE_PLAN: &str = "REAP_PLAN";
 
 /// The newest snapshot.
 #[derive(Clone, Debug)]
@@ -229,7 +229,7 @@ pub(crate) fn names(disk: &dyn Disk, directory: &Path) -> Result<Vec<String>, Er
 
 /// Parses the `name` of a snapshot's directory, which is `TERM-INDEX-MILLISECONDS`, and returns the position of the
 /// snapshot's last entry.
-fn position_in(name: &str) -> Option<LogPosition> {
+pub(crate) fn position_in(name: &str) -> Option<LogPosition> {
     let numbers: Vec<u64> = name.split('-').map(|number| number.parse().ok()).collect::<Option<_>>()?;
     let [term, index, _] = numbers[..] else { return None };
     Some(LogPosition { term, index })

@@ -38,6 +38,6 @@ fn compare(work: &Work<'_>, served: &Served) -> Result<bool, Error> {
     for name in staged {
         snapshot.wals.push(checked_part(disk, directory.join(name))?);
     }
-    write_snapshot(disk, &snapshot, work.rules, work.file)?;
+    write_snapshot(disk, &snapshot, work.file)?;
     Ok(pages_checksum(disk, work.file)? == served.pages)
 }

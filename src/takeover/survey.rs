@@ -6,11 +6,15 @@ use std::path::{Path, PathBuf};
 
 use super::Error;
 use super::bolt::Bolt;
+use super::changes;
 use super::entry::{Content, Entry, LogPosition, Member, in_entry};
-use super::error::invalid;
-use super::snapshot::{self, Snapshot, names, unfinished};
+use super::error::{invalid, is_unknown};
+use super::layout;
+use super::region::Region;
+use super::snapshot::{Snapshot, names, unfinished};
 use rqlite_base::world::{Disk, Open};
 use rqlite_db::check::MAGIC;
+use rqlite_db::rqlite::Release;
 
 pub(crate) const LOG: &str = "raft.db";
 
@@ -52,13 +56,18 @@ pub struct Survey {
     pub(crate) last_load: Option<u64>,
     /// When the members first changed after the last write, if they did.
     pub(crate) members_changed_ms: Option<u64>,
-    pub(crate) is_v10: bool,
+    /// When the last write after the snapshot was appended.
+    last_write_ms: Option<u64>,
+    /// Whether the log has the times and the seeds of all requests that are replayed.
+    pub(crate) is_exact: bool,
+    pub(crate) release: Release,
 }
 
 impl Survey {
     /// Reads the data directory of a stopped rqlite.
     pub fn read(disk: &dyn Disk, directory: &Path) -> Result<Self, Error> {
         let exists = |name: &str| disk.exists(&directory.join(name)).map_err(Error::io(directory));
+        layout::check_quarantine(disk, directory)?;
         for name in UNFINISHED {
             if exists(name)? {
                 return Err(unfinished(&directory.join(name)));
@@ -68,6 +77,7 @@ impl Survey {
         if !names(disk, &directory.join("snapshots"))?.is_empty() {
             return Err(unfinished(&directory.join("snapshots")));
         }
+        layout::check(disk, directory)?;
         let snapshot = Snapshot::newest(disk, directory)?;
         for part in snapshot.iter().flat_map(Snapshot::parts).filter(|part| part.crc32c.is_some()) {
             part.read(disk, |_, _| Ok(()))?;
@@ -87,7 +97,9 @@ impl Survey {
             snapshot,
             last_load: None,
             members_changed_ms: None,
-            is_v10: exists(snapshot::V10)?,
+            last_write_ms: None,
+            is_exact: true,
+            release: layout::release(disk, directory)?,
         };
         survey.read_log(disk)?;
         if survey.members.is_empty() {
@@ -95,6 +107,7 @@ impl Survey {
             let why = format!("this rqlite was never a member of a cluster, and has no data; empty {directory}");
             return Err(Error::Refused(why));
         }
+        survey.warnings.extend(changes::warning(disk, directory, survey.writes > 0)?);
         Ok(survey)
     }
 
@@ -137,6 +150,13 @@ impl Survey {
         self.snapshot.as_ref().map(|snapshot| (snapshot.position, snapshot.parts().map(|part| part.bytes).sum()))
     }
 
+    /// Whether rqlite has certainly applied every write that it has acknowledged: this node was the only voter, and it
+    /// has stopped gracefully after the last write. A follower can stop before it learns that an entry is committed.
+    pub(crate) fn has_applied_all(&self, disk: &dyn Disk) -> bool {
+        self.members.iter().filter(|member| member.is_voter).count() == 1
+            && self.last_write_ms.is_some_and(|time_ms| layout::has_stopped_since(disk, &self.directory, time_ms))
+    }
+
     pub(crate) fn log_path(&self) -> PathBuf {
         self.directory.join(LOG)
     }
@@ -156,6 +176,7 @@ impl Survey {
             ));
         }
         let reading = Error::reading(&path);
+        bolt.check_names().map_err(&reading)?;
         let mut entries = bolt.logs().map_err(&reading)?;
         let snapshot = self.position;
         // A node that has received a snapshot from the leader can still have entries of an older term with higher
@@ -164,7 +185,7 @@ impl Survey {
         let mut covered = None;
         while let Some((index, value)) = entries.next().map_err(&reading)? {
             if index <= snapshot.index {
-                covered = self.read_covered(covered, Entry::outline(index, value).ok());
+                covered = self.read_covered(covered, decode_covered(index, value).map_err(&reading)?);
                 if let Some((last, last_write)) = covered
                     && last == snapshot
                 {
@@ -197,17 +218,24 @@ impl Survey {
                     self.members_changed_ms = self.members_changed_ms.or(time_ms);
                     continue;
                 }
-                Content::Unknown(what) => return Err(Error::Unprovable(format!("entry {index} of its log {what}"))),
-                Content::Request(_) => {}
+                Content::Chunk => {
+                    return Err(Error::Unprovable(format!(
+                        "entry {index} of its log is a load in chunks, of an old version"
+                    )));
+                }
+                Content::Request(request) => self.is_exact &= request.is_exact(),
                 Content::Load(file) => {
-                    let is_database = is_database(file).map_err(|error| reading(in_entry(index, error)))?;
-                    self.last_load = is_database.then_some(index).or(self.last_load);
+                    if is_database(file).map_err(|error| reading(in_entry(index, error)))? {
+                        self.last_load = Some(index);
+                        self.is_exact = true;
+                    }
                 }
             }
             self.writes += 1;
             self.members_changed_ms = None;
             self.written_in = position.term;
             self.last_write = position;
+            self.last_write_ms = time_ms;
         }
         self.vote = self.read_vote(&bolt).map_err(&reading)?;
         Ok(())
@@ -238,6 +266,21 @@ impl Survey {
         }
         let address = bolt.setting("LastVoteCand")?.unwrap_or_default();
         Ok(self.members.iter().find(|member| member.address.as_bytes() == address).map(|member| member.id.clone()))
+    }
+}
+
+/// Decodes an entry that the snapshot covers. Returns `None` if it is damaged. Something unknown is an error even here,
+/// because it shows that an unknown release has written the snapshot.
+fn decode_covered(index: u64, value: Region<'_>) -> io::Result<Option<Entry<'_>>> {
+    let decoded = Entry::decode(index, value).and_then(|mut entry| {
+        if let Content::Load(file) = &mut entry.content {
+            is_database(file).map_err(|error| in_entry(index, error))?;
+        }
+        Ok(entry)
+    });
+    match decoded {
+        Err(error) if is_unknown(&error) => Err(error),
+        decoded => Ok(decoded.ok()),
     }
 }
 

@@ -6,17 +6,19 @@ use std::path::{Path, PathBuf};
 
 use super::Error;
 use super::bolt::Bolt;
-use super::replay::{Failures, Pass, Requests, refused, write_start};
+use super::replay::{Failures, Pass, Requests, Substitutes, refused, write_start};
 use super::served::{Served, pages_checksum};
 use super::survey::Survey;
 use rqlite_base::world::World;
-use rqlite_db::check;
 use rqlite_db::rqlite::Rules;
+use rqlite_db::{check, extensions};
 
 pub(crate) struct Work<'a> {
     pub world: &'a World,
     pub survey: &'a Survey,
-    pub rules: Rules,
+    rules: Rules,
+    /// See [`Substitutes`].
+    salt: [u8; 16],
     pub file: &'a Path,
     bolt: Bolt,
     /// Set when the first replay begins.
@@ -32,15 +34,25 @@ struct Start {
 }
 
 impl<'a> Work<'a> {
-    pub(crate) fn new(world: &'a World, survey: &'a Survey, foreign_keys: bool, file: &'a Path) -> Result<Self, Error> {
-        let rules = Rules { foreign_keys, is_v10: survey.is_v10 };
-        Ok(Self { world, survey, rules, file, bolt: survey.open_log(&*world.disk)?, start: OnceCell::new() })
+    pub(crate) fn new(
+        world: &'a World,
+        survey: &'a Survey,
+        rules: Rules,
+        salt: [u8; 16],
+        file: &'a Path,
+    ) -> Result<Self, Error> {
+        Ok(Self { world, survey, rules, salt, file, bolt: survey.open_log(&*world.disk)?, start: OnceCell::new() })
     }
 
-    /// Begins a replay in the file, in which SQL sees times that are `shift_ms` later than those of the entries.
+    /// Whether a replay gets all times and random numbers from the log. An extension may have a source of its own.
+    pub(crate) fn is_exact(&self) -> bool {
+        self.survey.is_exact && extensions::names().is_empty()
+    }
+
+    /// Begins a replay in the file. Where the log lacks a time, SQL sees one that is `shift_ms` after that of the entry.
     pub(crate) fn begin(&self, shift_ms: u64) -> Result<Pass<'_>, Error> {
         let Self { world, survey, file, .. } = *self;
-        write_start(&*world.disk, survey, &self.bolt, self.rules, file)?;
+        write_start(&*world.disk, survey, &self.bolt, file)?;
         let pages = self.start.get().map_or_else(|| pages_checksum(&*world.disk, file), |start| Ok(start.pages))?;
         let source = match (survey.last_load, &survey.snapshot) {
             (None, None) => None,
@@ -58,7 +70,7 @@ impl<'a> Work<'a> {
 
     /// Opens the file as it is, to run the rest of `requests` in it.
     pub(crate) fn open<'b>(&'b self, requests: Requests<'b>, shift_ms: u64) -> Result<Pass<'b>, Error> {
-        Pass::open(self.world, self.file, self.rules, requests, shift_ms)
+        Pass::open(self.world, self.file, self.rules.clone(), requests, Substitutes { shift_ms, salt: self.salt })
     }
 
     pub(crate) fn requests(&self) -> Result<Requests<'_>, Error> {
@@ -92,7 +104,7 @@ impl<'a> Work<'a> {
     /// Writes `db.sqlite` to the file, and checks it. Returns the warnings of the check.
     pub(crate) fn write_served(&self, served: &Served) -> Result<Vec<String>, Error> {
         let disk = &*self.world.disk;
-        served.write(disk, self.rules, self.file)?;
+        served.write(disk, self.file)?;
         // If the main file equals the replay's starting point, it has already been checked, and each frame of the WAL
         // has a checksum.
         let is_intact = self.starts_like(served);

@@ -14,8 +14,8 @@ use crate::binding::connection::Connection;
 use crate::binding::statement::Statement;
 use rqlite_base::sql::identifier_bytes;
 
-/// Selects the schema without the statistics of the query planner. rqlite updates those on each node separately,
-/// outside of its log, so a replay can't reproduce them.
+/// Selects the schema without the statistics of the query planner. Before v10.10.2, rqlite updated those on each node
+/// separately, outside of its log, so a replay can't reproduce them.
 const SCHEMA: &[u8] = b"SELECT tbl_name, type = 'table' AND rootpage > 0, sql FROM main.sqlite_schema \
                         WHERE name NOT LIKE 'sqlite\\_stat%' ESCAPE '\\' ORDER BY type, name";
 
@@ -31,7 +31,7 @@ struct Table {
     /// Checksum of the statements that create it, its indexes and its triggers.
     definition: u32,
     rows: u64,
-    /// Each column that isn't generated, with the checksum of its values in the order of the rows.
+    /// The rowid and each column that isn't generated, with the checksum of its values in the order of the rows.
     columns: Vec<(String, u32)>,
 }
 
@@ -97,6 +97,11 @@ impl Table {
         let name = identifier_bytes(name);
         let mut columns = prepare(connection, &[b"PRAGMA main.table_info(", &name[..], b")"].concat())?;
         let mut list = Vec::new();
+        // This fails for a table WITHOUT ROWID.
+        if prepare(connection, &[b"SELECT _rowid_ FROM main.", &name[..]].concat()).is_ok() {
+            list.push(b"_rowid_".to_vec());
+            self.columns.push(("rowid".into(), 0));
+        }
         while columns.step()? {
             let column = text(&columns, 1);
             list.push(identifier_bytes(&column));

@@ -4,7 +4,7 @@
 use crate::SqlError;
 use crate::binding::connection::Connection;
 
-/// The built-in functions of SQLite 3.53 with the compile options of rqlite v10.2.
+/// The built-in functions of SQLite 3.53 to 3.55 with the compile options of rqlite v10.
 const BUILT_IN: &str = "\
     -> ->> abs avg changes char coalesce concat concat_ws count cume_dist current_date current_time \
     current_timestamp date datetime dense_rank first_value format glob group_concat hex if ifnull iif instr json \
