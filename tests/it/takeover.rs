@@ -54,7 +54,8 @@ impl Sample {
                 flags.extend([format!("-join={}", voters.join(",")), format!("-bootstrap-expect={expect}")]);
             }
             node.add_flags(&flags.iter().map(String::as_str).collect::<Vec<_>>());
-            let mut files = Vec::from_iter(files(&directory.path().join(described["dir"].as_str().unwrap())));
+            let source = directory.path().join(described["dir"].as_str().unwrap());
+            let mut files = Vec::from_iter(files(&source));
             for (_, bytes) in files.iter_mut().filter(|(name, _)| name == "raft.db" || name.ends_with("meta.json")) {
                 let found =
                     moved.iter().flat_map(|(old, new)| memchr::memmem::find_iter(bytes, old).map(move |at| (at, new)));
@@ -63,6 +64,12 @@ impl Sample {
                 }
             }
             put(node, &files);
+            // The time of this file shows when rqlite has stopped.
+            let samples = "metrics/samples.gob.gz";
+            if let Ok(recorded) = fs::metadata(source.join(samples)) {
+                let copy = fs::File::options().write(true).open(node.data_dir.join(samples)).unwrap();
+                copy.set_modified(recorded.modified().unwrap()).unwrap();
+            }
         }
         Self { nodes, expected }
     }
@@ -114,7 +121,7 @@ pub(crate) fn put(node: &Node, files: &Files) {
     }
 }
 
-/// Returns a node of rqlite v10 whose log has `entries` after a table `t`.
+/// Returns a node of rqlite v10.2 whose log has `entries` after a table `t`.
 fn single(entries: &[Entry]) -> Node {
     let node = Node::temporary(&[]);
     let mut log = vec![
@@ -122,7 +129,7 @@ fn single(entries: &[Entry]) -> Node {
         (2, Entry::sql(&["CREATE TABLE t(v UNIQUE)"])),
     ];
     log.extend(entries.iter().map(|entry| (2, entry.clone())));
-    put(&node, &vec![theirs::log(1, &log)]);
+    put(&node, &vec![theirs::log(1, &log), ("clean_snapshot".into(), br#"{"size":0}"#.into())]);
     fs::create_dir(node.data_dir.join("wsnapshots")).unwrap();
     node
 }
@@ -143,6 +150,7 @@ pub(crate) fn check_refused(mut node: Node, why: &str) {
     let before = files(&node.data_dir);
     let (is_ok, said) = task(&node, "-check-takeover");
     assert!(!is_ok && said.contains(why), "{said}");
+    assert!(!said.contains("cannot take over") || said.contains("A backup and a load work"), "{said}");
     node.spawn();
     assert_eq!(node.wait().code(), Some(1));
     node.expect_log(why);
@@ -178,7 +186,7 @@ fn imitate_rqlite(address: &str) -> Arc<AtomicU64> {
 fn what_rqlite_has_written_is_taken_over_whole() {
     let archives = fs::read_dir(SAMPLES).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
     let names: Vec<_> = archives.filter_map(|name| Some(name.strip_suffix(".tar.xz")?.to_string())).collect();
-    assert_eq!(names.len(), 18);
+    assert_eq!(names.len(), 24);
     for name in names.iter().filter(|name| !name.starts_with("refused")) {
         let mut sample = Sample::unpack(name);
         sample.start();
@@ -188,6 +196,69 @@ fn what_rqlite_has_written_is_taken_over_whole() {
         sample.start();
         assert_eq!(sample.check(), open, "{name}");
         assert_eq!(sample.nodes[0].query("SELECT count(*) FROM later"), [json!([0])]);
+    }
+}
+
+/// The followers have the last write in their logs, but haven't applied it.
+#[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
+fn followers_replay_the_last_write_as_the_lost_leader_ran_it() {
+    let mut samples = ["v10.11-three-nodes-random", "v10.11-three-nodes-returning"].map(Sample::unpack);
+    for sample in &mut samples {
+        sample.nodes.remove(0);
+        sample.nodes.iter_mut().for_each(Node::spawn);
+    }
+    for sample in &mut samples {
+        sample.nodes.iter_mut().for_each(Node::wait_until_ready);
+        sample.check();
+    }
+}
+
+#[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
+fn times_and_random_values_need_only_the_log() {
+    let mut sample = Sample::unpack("v10.11-killed-random");
+    let (is_ok, said) = task(&sample.nodes[0], "-check-takeover");
+    assert!(is_ok && said.contains("has the same tables as db.sqlite.") && !said.contains("Warning"), "{said}");
+    fs::write(sample.nodes[0].data_dir.join("db.sqlite-wal"), "").unwrap();
+    sample.start();
+    sample.nodes[0].expect_log("db.sqlite lacks: 14");
+    sample.check();
+}
+
+/// The log ends with a pragma and a DELETE in one text, which v10.11.1 ran and v10.11.2 refuses.
+#[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
+fn without_a_graceful_stop_a_refused_write_looks_like_a_lost_one() {
+    let node = Sample::unpack("v10.11-refused").nodes.swap_remove(0);
+    let samples = fs::File::options().write(true).open(node.data_dir.join("metrics/samples.gob.gz")).unwrap();
+    samples.set_modified(std::time::UNIX_EPOCH).unwrap();
+    check_refused(node, "the log has a pragma, whose effect depends on the release of rqlite");
+}
+
+#[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
+fn changes_that_rqlite_may_not_have_delivered_are_named() {
+    let sample = Sample::unpack("v10.11-stopped");
+    let (is_ok, said) = task(&sample.nodes[0], "-check-takeover");
+    assert!(is_ok && said.contains("cdc/fifo.db, still has the batches that end with the entries 5 to 9"), "{said}");
+}
+
+/// Field 8 of each request becomes field 9. In the first sample, the snapshot covers all of these requests.
+#[test]
+#[cfg_attr(not(has_programs), ignore = "needs xz: `cargo xtask test` runs it")]
+fn each_node_refuses_an_unknown_field() {
+    for name in ["stopped", "rolled-back", "refused", "killed-random", "three-nodes-random", "three-nodes-returning"] {
+        for node in Sample::unpack(&format!("v10.11-{name}")).nodes {
+            let mut log = fs::read(node.data_dir.join("raft.db")).unwrap();
+            // Field 6 with its value, and the key and the length of the seed. Field 8 follows the seed.
+            let before_seed = [0o60, 1, 0o72, 32];
+            for at in Vec::from_iter(memchr::memmem::find_iter(&log, &before_seed)) {
+                log[at + before_seed.len() + 32] = 0o110;
+            }
+            put(&node, &vec![("raft.db".into(), log)]);
+            check_refused(node, "has the unknown field 9 in a request");
+        }
     }
 }
 
@@ -545,6 +616,10 @@ fn what_cannot_be_proved_is_refused() {
     for name in ["raft/peers.json", "wsnapshots/REAP_PLAN", "snapshots/1-2-3/state.bin"] {
         check_refused(with(name, Vec::new()), "rqlite has unfinished work");
     }
+    check_refused(single(&[Entry::Command(8)]), "entry 3 of its log is the unknown command 8");
+    check_refused(with("raft/quarantine.json", Vec::new()), "rqlite has quarantined this node");
+    check_refused(with("wsnapshots/INDEX", Vec::new()), "wsnapshots/INDEX: this file is unknown");
+    check_refused(with("clean_snapshot", br#"{"wal":1}"#.into()), "it has the unknown field");
     let mut lacking = with("extensions/vec0.so", Vec::new());
     let ours = tempfile::tempdir().unwrap();
     put(&lacking, &vec![("extensions/text.so".into(), Vec::new())]);

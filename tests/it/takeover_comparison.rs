@@ -5,7 +5,7 @@
 
 use std::fs;
 
-use generator::rqlite::{self as theirs, Entry, Files};
+use generator::rqlite::{self as theirs, Entry, Files, Request};
 use harness::node::Node;
 use rusqlite::Connection;
 use serde_json::{Value, json};
@@ -130,6 +130,37 @@ fn the_flag_does_not_overrule_evidence() {
     let mut node = rqlite.killed();
     node.add_flags(&["-takeover-from", "file"]);
     assert_eq!(take_over(node, "at the end of the log that rqlite's db.sqlite lacks: 1", "SELECT v FROM t"), 2);
+}
+
+/// Nothing in the directory shows the release. v10.2 has committed the transaction, and v10.3.3 rolls it back.
+#[test]
+fn only_the_file_decides_between_the_rules_of_two_releases() {
+    let after_transaction = |has_committed: bool| {
+        let mut rqlite = Rqlite::new();
+        let texts = ["INSERT INTO t VALUES(1)", "INSERT INTO nowhere VALUES(1)"];
+        let request = Request { is_transaction: true, is_unified: true, ..Request::of(&texts) };
+        rqlite.run(&["CREATE TABLE t(v)"]).log.push((2, Entry::Write(request)));
+        if has_committed {
+            rqlite.apply_only(texts[0]);
+        }
+        rqlite
+    };
+    for (has_committed, sum) in [(true, 3), (false, 2)] {
+        let node = after_transaction(has_committed).run(&["INSERT INTO t VALUES(2)"]).killed();
+        assert_eq!(take_over(node, "has the same tables as db.sqlite", "SELECT sum(v) FROM t"), sum);
+    }
+    check_refused(
+        after_transaction(false).killed(),
+        "a statement that doesn't compile, whose effect depends on the release",
+    );
+}
+
+#[test]
+fn the_file_may_end_in_the_middle_of_a_text() {
+    let mut rqlite = Rqlite::new();
+    rqlite.run(&["CREATE TABLE t(v)"]).log_only("INSERT INTO t VALUES(1); INSERT INTO t VALUES(2)");
+    rqlite.apply_only("INSERT INTO t VALUES(1)");
+    assert_eq!(take_over(rqlite.killed(), "db.sqlite lacks: 1", "SELECT sum(v) FROM t"), 3);
 }
 
 /// The file is behind the log by `unapplied` entries.
