@@ -6,7 +6,7 @@
 //! sources confirms. `docs/design/takeover.md#the-comparison` explains each kind of evidence.
 
 use super::Error;
-use super::differences::Differences;
+use super::differences::{Differences, Unstable};
 use super::lockstep;
 use super::place::{self, Stop};
 use super::replay::{Failures, Pass};
@@ -92,11 +92,13 @@ impl Comparison<'_> {
 
         // Times and random values explain a difference only if the log lacks some.
         let may_drift = is_counted && !work.is_exact();
-        let place = match counted.filter(|stop| may_drift && stop.commits == theirs.commits && !stop.is_within_request)
-        {
-            Some(stop) if place::fits(work, &theirs.contents, &stop, &end)? => Some(stop),
-            _ => None,
-        };
+        let stop = counted.filter(|stop| may_drift && stop.commits == theirs.commits && !stop.is_within_request);
+        let unstable = stop.as_ref().map(|stop| place::unstable(work, stop, &end)).transpose()?;
+        let is_stable = unstable.as_ref().is_some_and(Unstable::is_empty);
+        let place = stop
+            .zip(unstable)
+            .filter(|(stop, unstable)| Differences::of(&theirs.contents, &stop.contents).are_only_in(unstable))
+            .map(|(stop, _)| stop);
         // A request that did nothing in the replay may have done something in rqlite. If it did, the tables match at
         // this place only by coincidence. The walk finds out.
         let idle_before = place.as_ref().map_or(&[][..], |place| &idle[..idle.len().min(place.requests as usize)]);
@@ -124,9 +126,11 @@ impl Comparison<'_> {
         let end = work.survey.last_write.index;
         let why = format!("rqlite's db.sqlite differs from a replay of its log ({differences})");
         Ok(match lacks_from.flatten() {
-            Some(from) => Verdict::Open(format!("{why} and may lack the writes in entries {from} to {end}")),
-            None if is_counted => Verdict::Refuted(why),
-            None => Verdict::Open(why),
+            Some(from) if !is_stable => {
+                Verdict::Open(format!("{why} and may lack the writes in entries {from} to {end}"))
+            }
+            _ if is_counted => Verdict::Refuted(why),
+            _ => Verdict::Open(why),
         })
     }
 

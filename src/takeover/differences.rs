@@ -48,6 +48,10 @@ impl Differences {
 }
 
 impl Unstable {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Adds what differs between two replays of the same entries.
     pub(crate) fn add(&mut self, one: &Contents, other: &Contents) {
         for (table, difference) in one.compare(other) {

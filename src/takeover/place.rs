@@ -3,7 +3,7 @@
 //! prove nothing: after an insert and a delete, they are as before.
 
 use super::Error;
-use super::differences::{Differences, Unstable};
+use super::differences::Unstable;
 use super::replay::{Pass, SHIFT_MS};
 use super::work::Work;
 use rqlite_db::rqlite::{Contents, Session};
@@ -41,15 +41,15 @@ impl Stop {
     }
 }
 
-/// Whether the tables of `db.sqlite`, `served`, differ from the replay at the place `counted` only in columns that depend
-/// on the time or on random numbers. `end` are the tables at the end of the replay.
+/// Returns the columns that depend on the time or on random numbers, at the place `counted` or at the end of the replay,
+/// whose tables are `end`.
 ///
 /// To find those columns, the log is replayed once more, with shifted times and other random numbers.
-pub(crate) fn fits(work: &Work<'_>, served: &Contents, counted: &Stop, end: &Contents) -> Result<bool, Error> {
+pub(crate) fn unstable(work: &Work<'_>, counted: &Stop, end: &Contents) -> Result<Unstable, Error> {
     let mut pass = work.begin(SHIFT_MS)?;
     let mut unstable = Unstable::default();
     let again = Stop::after(&mut pass, counted.commits)?;
     unstable.add(&counted.contents, &again.contents);
     unstable.add(end, &Stop::contents_at_end(&mut pass, Some(&again))?);
-    Ok(Differences::of(served, &counted.contents).are_only_in(&unstable))
+    Ok(unstable)
 }
