@@ -27,8 +27,8 @@ const DEPTH_MAX: usize = 64;
 /// Maximum length of a name or a value in the bucket `conf`.
 const SETTING_MAX: u64 = 1024;
 
-/// The buckets of `raft.db`, and the names in `conf`. Apart from Raft's term and vote, those are notes of older releases,
-/// such as the time of the last VACUUM.
+/// The buckets of `raft.db`, and the names in `conf`. Apart from Raft's term and vote, those are notes of older
+/// releases, such as the time of the last VACUUM.
 const BUCKETS: [&str; 2] = ["conf", "logs"];
 const SETTINGS: [&str; 8] = [
     "CurrentTerm",

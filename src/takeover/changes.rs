@@ -1,8 +1,8 @@
 //! Finds out whether rqlite's change data capture (CDC) may have had changes left to deliver.
 //!
 //! rqlite removes a batch from its queue only some time after the leader has delivered it. A batch in the queue is
-//! therefore usual even after a clean stop, and is no reason to refuse a takeover. Only the receiver knows whether it has
-//! the batch, so the operator is told which entries to check.
+//! therefore usual even after a clean stop, and is no reason to refuse a takeover. Only the receiver knows whether it
+//! has the batch, so the operator is told which entries to check.
 
 use std::io;
 use std::path::Path;

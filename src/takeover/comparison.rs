@@ -176,7 +176,8 @@ impl Comparison<'_> {
         Ok(Some(Verdict::Proved(Account { evidence, warnings })))
     }
 
-    /// Replays the rest of the log in `pass`, whose tables were equal to those of `db.sqlite` after `confirmed` commits.
+    /// Replays the rest of the log in `pass`, whose tables were equal to those of `db.sqlite` after `confirmed`
+    /// commits.
     fn replay_rest(&self, mut pass: Pass<'_>, confirmed: u64) -> Result<Verdict, Error> {
         if pass.commits() == confirmed {
             pass.failures = Failures::default();

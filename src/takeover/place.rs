@@ -41,8 +41,8 @@ impl Stop {
     }
 }
 
-/// Returns the columns that depend on the time or on random numbers, at the place `counted` or at the end of the replay,
-/// whose tables are `end`.
+/// Returns the columns that depend on the time or on random numbers, at the place `counted` or at the end of the
+/// replay, whose tables are `end`.
 ///
 /// To find those columns, the log is replayed once more, with shifted times and other random numbers.
 pub(crate) fn unstable(work: &Work<'_>, counted: &Stop, end: &Contents) -> Result<Unstable, Error> {

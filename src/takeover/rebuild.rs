@@ -1,8 +1,8 @@
 //! Builds the database with which the cluster continues.
 //!
-//! Releases of rqlite differ in some rules of execution, and no file names the release. If a replay meets a rule that is
-//! open, the comparison with `db.sqlite` is therefore repeated for each way to answer it. The result counts only if all
-//! answers that `db.sqlite` allows give the same tables. See `docs/design/takeover.md#the-rules-of-releases`.
+//! Releases of rqlite differ in some rules of execution, and no file names the release. If a replay meets a rule that
+//! is open, the comparison with `db.sqlite` is therefore repeated for each way to answer it. The result counts only if
+//! all answers that `db.sqlite` allows give the same tables. See `docs/design/takeover.md#the-rules-of-releases`.
 
 use std::collections::BTreeSet;
 use std::io;

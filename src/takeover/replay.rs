@@ -1,8 +1,8 @@
 //! Applies rqlite's log to a copy of its snapshot. SQLite modifies the files that it opens, so it never gets rqlite's
 //! originals.
 //!
-//! A [`Pass`] goes through the log once. It can pause after a given number of commits, so that [`super::comparison`] can
-//! compare its state with rqlite's own file.
+//! A [`Pass`] goes through the log once. It can pause after a given number of commits, so that [`super::comparison`]
+//! can compare its state with rqlite's own file.
 
 use std::collections::BTreeSet;
 use std::io::{self, Read};
@@ -24,7 +24,8 @@ use rqlite_db::rqlite::{self, Contents, Replay, Request, Rules, Seed, Session};
 const MISSING: [&str; 3] = ["no such function: ", "no such module: ", "no such collation sequence: "];
 const MISSING_SHOWN_MAX: usize = 10;
 
-/// An offset for the times that the log lacks. It changes every timestamp, whether that is in seconds or in milliseconds.
+/// An offset for the times that the log lacks. It changes every timestamp, whether that is in seconds or in
+/// milliseconds.
 pub(crate) const SHIFT_MS: u64 = 1001;
 
 /// The requests after the snapshot and after the last load, each [split](Request::split).
@@ -158,7 +159,8 @@ impl<'a> Pass<'a> {
         self.replay.has_refused_attach()
     }
 
-    /// Like [`Self::advance`], and returns the tables as they were after that many commits, or else at the end of the log.
+    /// Like [`Self::advance`], and returns the tables as they were after that many commits, or else at the end of the
+    /// log.
     pub(crate) fn contents_after(&mut self, commits: u64) -> Result<Contents, Error> {
         self.replay.watch(commits);
         self.advance(commits)?;

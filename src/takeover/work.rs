@@ -49,7 +49,8 @@ impl<'a> Work<'a> {
         self.survey.is_exact && extensions::names().is_empty()
     }
 
-    /// Begins a replay in the file. Where the log lacks a time, SQL sees one that is `shift_ms` after that of the entry.
+    /// Begins a replay in the file. Where the log lacks a time, SQL sees one that is `shift_ms` after that of the
+    /// entry.
     pub(crate) fn begin(&self, shift_ms: u64) -> Result<Pass<'_>, Error> {
         let Self { world, survey, file, .. } = *self;
         write_start(&*world.disk, survey, &self.bolt, file)?;

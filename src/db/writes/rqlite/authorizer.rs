@@ -46,8 +46,8 @@ const DENIED_PRAGMAS: [&str; 8] = [
 /// request, and only old releases overlook some spellings.
 const WAL_PRAGMAS: [&str; 3] = ["journal_mode", "synchronous", "wal_autocheckpoint"];
 
-/// Pragmas that the replay ignores if they have a value. They change no data, but would affect this process, or the safety and the resource
-/// use of the replay.
+/// Pragmas that the replay ignores if they have a value. They change no data, but would affect this process, or the
+/// safety and the resource use of the replay.
 const IGNORED_PRAGMAS: [&str; 10] = [
     "cache_size",
     "cache_spill",
@@ -61,8 +61,8 @@ const IGNORED_PRAGMAS: [&str; 10] = [
     "threads",
 ];
 
-/// Pragmas that may be given a value without keeping the replay from moving to another connection. They leave no state on
-/// the connection that changes rows, or only state that a [`super::Session`] carries.
+/// Pragmas that may be given a value without keeping the replay from moving to another connection. They leave no state
+/// on the connection that changes rows, or only state that a [`super::Session`] carries.
 const CARRIED_PRAGMAS: [&str; 11] = [
     "analysis_limit",
     "application_id",

@@ -1,5 +1,5 @@
-//! rqlite's random numbers. A request has two streams, both ChaCha20's keystream with the request's seed as the key: one
-//! for `random()` and `randomblob()`, and one for random rowids.
+//! rqlite's random numbers. A request has two streams, both ChaCha20's keystream with the request's seed as the key:
+//! one for `random()` and `randomblob()`, and one for random rowids.
 //!
 //! Source: RFC 8439; rqlite v10.11.
 

@@ -1,8 +1,8 @@
 //! The rules of execution in which releases of rqlite differ.
 //!
 //! No file names the release that ran an entry. The directory gives an upper bound ([`Release`]), and the entry a lower
-//! one ([`Stamp`]). Where these leave a rule open, the replay follows a [`Guess`], and notes the rule. The takeover then
-//! repeats the replay with the opposite guess.
+//! one ([`Stamp`]). Where these leave a rule open, the replay follows a [`Guess`], and notes the rule. The takeover
+//! then repeats the replay with the opposite guess.
 
 use std::collections::BTreeSet;
 use std::fmt;
