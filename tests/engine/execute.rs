@@ -52,7 +52,7 @@ fn node() -> Node {
 }
 
 #[test]
-fn write_counters_are_the_last_ones() {
+fn only_a_text_that_changes_rows_has_counters() {
     let mut node = node();
     #[track_caller]
     fn check(node: &mut Node, sql: &str, want: &str) {
@@ -60,21 +60,23 @@ fn write_counters_are_the_last_ones() {
     }
     check(&mut node, "SELECT 1", "0/0");
     check(&mut node, "INSERT INTO t(v) VALUES (1), (2)", "2/2");
-    check(&mut node, "CREATE TABLE w(k PRIMARY KEY) WITHOUT ROWID", "2/2");
-    check(&mut node, "SELECT v FROM t", "2/2");
-    check(&mut node, "PRAGMA user_version", "2/2");
-    check(&mut node, "EXPLAIN DELETE FROM t", "2/2");
+    check(&mut node, "CREATE TABLE w(k PRIMARY KEY) WITHOUT ROWID", "0/0");
+    check(&mut node, "SELECT v FROM t", "0/0");
+    check(&mut node, "PRAGMA user_version", "0/0");
+    check(&mut node, "EXPLAIN DELETE FROM t", "0/0");
+    check(&mut node, "INSERT OR IGNORE INTO t(v) VALUES (1)", "0/0");
+    check(&mut node, "CREATE TABLE copy AS SELECT * FROM t", "0/0");
     check(&mut node, "INSERT INTO w VALUES ('a')", "2/1");
     check(&mut node, "UPDATE t SET v = v + 10", "2/2");
-    check(&mut node, "UPDATE t SET v = 0 WHERE 0", "2/0");
-    check(&mut node, "CREATE TABLE x(v)", "2/0");
+    check(&mut node, "UPDATE t SET v = 0 WHERE 0", "0/0");
+    check(&mut node, "CREATE TABLE x(v)", "0/0");
     check(&mut node, "INSERT INTO t VALUES (-5, 7)", "-5/1");
     check(&mut node, "INSERT INTO t VALUES (0, 8)", "0/1");
-    check(&mut node, "DROP TABLE x", "0/1");
+    check(&mut node, "DROP TABLE x", "0/0");
     check(&mut node, "DELETE FROM t", "0/4");
     assert_eq!(
         show(&node.apply(request(&["INSERT INTO t VALUES (3, 3)", "SELECT 1", "UPDATE t SET v = 4"]))),
-        "3/1; 3/1; 3/1"
+        "3/1; 0/0; 3/1"
     );
     node.restart();
     node.checkpoint();
@@ -93,6 +95,9 @@ fn texts_of_several_statements() {
     check(&["INSERT INTO t(v) VALUES (1); INSERT INTO t(v) VALUES (2)"], "2/1", "2");
     check(&["INSERT INTO t(v) VALUES (1);  \n"], "1/1", "1");
     check(&["INSERT INTO t(v) VALUES (1); -- done"], "1/1", "1");
+    check(&["INSERT INTO t(v) VALUES (1);;"], "1/1", "1");
+    check(&["INSERT INTO t(v) VALUES (1); CREATE TABLE u(v)"], "1/1", "1");
+    check(&["BEGIN", "INSERT INTO t(v) VALUES (1)", "COMMIT"], "0/0; 1/1; 0/0", "1");
     check(
         &["INSERT INTO t(v) VALUES (1); nonsense; INSERT INTO t(v) VALUES (2)"],
         "near \"nonsense\": syntax error",

@@ -105,8 +105,8 @@ fn a_name_that_is_not_utf_8_stops_nothing() {
     node.start().unwrap();
     node.load(&staged);
     assert_eq!(node.run("INSERT INTO t VALUES (2)"), "2/1");
-    assert_eq!(node.run("PRAGMA optimize"), "2/1");
-    assert_eq!(node.run("VACUUM"), "2/1");
+    assert_eq!(node.run("PRAGMA optimize"), "0/0");
+    assert_eq!(node.run("VACUUM"), "0/0");
     assert_eq!(node.value("SELECT count(*) FROM t"), "2");
 }
 

@@ -56,7 +56,7 @@ impl Writer {
     }
 
     fn run_steps(&mut self, replay: Replay<'_>) -> Result<TransactionOutcome, Fault> {
-        let before = self.counters;
+        let before = self.last_insert_id;
         for count in [Count::Loose, Count::Exact] {
             self.disable_sharing();
             self.begin(replay.limits, count)?;
@@ -80,7 +80,7 @@ impl Writer {
             self.end()?;
             let ending = ending?;
             if !matches!(ending, Some(TransactionOutcome::Done(Executed { changed: true, .. }))) {
-                self.counters = before;
+                self.last_insert_id = before;
             }
             if let Some(ending) = ending {
                 return Ok(ending);

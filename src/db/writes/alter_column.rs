@@ -24,7 +24,7 @@ use rqlite_base::sql::{AlterColumn, ColumnDefinition, TableDefinition, identifie
 
 /// The bits of [`seen`] that describe an ALTER COLUMN. They are set by hand, because SQLite never prepares this
 /// statement.
-pub(crate) const SEEN: u32 = seen::WRITE | seen::SCHEMA | seen::ALTER | seen::UNUSUAL_SCHEMA;
+const SEEN: u32 = seen::WRITE | seen::SCHEMA | seen::ALTER | seen::UNUSUAL_SCHEMA;
 
 /// A client may have a savepoint with the same name. That is harmless, because SQLite uses the latest savepoint of a
 /// name.

@@ -72,7 +72,7 @@ pub struct Executed {
 /// What a request returns for its reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reads {
-    /// For /db/execute: a read runs to its first row, and returns the same numbers as a write.
+    /// For /db/execute: a read runs to its first row, and has the result of a write that changes nothing.
     Counts,
     /// For /db/request: a read returns its rows.
     Rows,
@@ -123,6 +123,8 @@ struct Run<'a> {
     grown: u64,
     /// Whether the result of the current text has the form of a read, because the text's first statement is a read.
     is_read: bool,
+    /// Whether a statement of the current text has changed rows, itself or through a trigger.
+    has_changed_rows: bool,
     /// Whether the current statement is the last of its text, and whether it is the only one.
     is_last: bool,
     is_only: bool,
@@ -149,6 +151,7 @@ impl<'a> Run<'a> {
             executed: Executed { results, ..Executed::default() },
             grown: 0,
             is_read: false,
+            has_changed_rows: false,
             is_last: false,
             is_only: false,
             began: Instant::now(),
@@ -249,6 +252,7 @@ impl<'a> Run<'a> {
 
     fn statements(&mut self, text: &str, parameters: &[Parameter]) -> Result<StatementResult, Failure> {
         self.is_read = false;
+        self.has_changed_rows = false;
         let mut rest = text;
         let mut bound = 0;
         loop {
@@ -315,7 +319,7 @@ impl<'a> Run<'a> {
             self.violated_constraint = error.primary() == ffi::SQLITE_CONSTRAINT;
             self.failure(error)
         })?;
-        Ok(self.writer.written(alter_column::SEEN, false))
+        Ok(self.writer.written(self.has_changed_rows))
     }
 
     /// Binds the values that `statement` needs from `parameters[start..]`, and returns their number.
@@ -488,6 +492,7 @@ impl<'a> Run<'a> {
         let returns_rows = is_returning || (self.is_read && self.is_last);
         // Set before the statement runs, because a statement that fails may leave changes behind (`INSERT OR FAIL`).
         self.executed.changed |= !statement.is_readonly() && !is_local_question;
+        let total_changes = connection.raw.total_changes();
         let (rows, is_too_large) = connection.authorizer.stepping(cached.seen, || {
             connection.budget.charge_entry(steps, held, || {
                 if returns_rows {
@@ -496,7 +501,8 @@ impl<'a> Run<'a> {
                 statement.step_without_rows(cached.seen).map(|()| None)
             })
         });
-        let written = self.writer.written(cached.seen, cached.statement.is_explain());
+        self.has_changed_rows |= connection.raw.total_changes() != total_changes;
+        let written = self.writer.written(self.has_changed_rows);
         Ok(match rows.map_err(|error| budget::explain(error, is_too_large, held))? {
             Some(rows) => {
                 let columns = Box::new(cached.statement.columns());
@@ -506,13 +512,13 @@ impl<'a> Run<'a> {
         })
     }
 
-    /// Returns the result of a text that contains no statement.
-    fn empty_result(&self) -> StatementResult {
+    /// Returns the result of a text whose last part contains no statement.
+    fn empty_result(&mut self) -> StatementResult {
         let elapsed = Duration::ZERO;
         if self.is_read {
             return StatementResult::Rows { columns: Box::default(), rows: Vec::new(), elapsed, is_read: true };
         }
-        StatementResult::Write { last_insert_id: 0, rows_affected: 0, elapsed }
+        self.writer.written(self.has_changed_rows)
     }
 
     fn timeout(&self) -> Failure {

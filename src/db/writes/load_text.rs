@@ -268,7 +268,7 @@ impl Script<'_> {
             0 => {}
             own => {
                 self.has_begun = own == seen::BEGIN;
-                self.last = Some(self.writer.written(seen, false));
+                self.note_result();
                 return Ok(());
             }
         }
@@ -289,8 +289,14 @@ impl Script<'_> {
         self.writer.end_recording(if statement.is_explain() { 0 } else { seen }, ended.is_err());
         ended?;
         self.executed.rows_deleted += self.writer.connection.deleted_since(deletion);
-        self.last = Some(self.writer.written(seen, statement.is_explain()));
+        self.note_result();
         Ok(())
+    }
+
+    /// Notes what the load returns if it ends here. Its counters are those of a single text in a request.
+    fn note_result(&mut self) {
+        let [changed_rows, _] = self.writer.connection.counts();
+        self.last = Some(self.writer.written(changed_rows != 0));
     }
 
     fn commit(&mut self) -> Result<(), Failure> {

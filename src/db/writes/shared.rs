@@ -144,7 +144,7 @@ impl Writer {
     ) -> Result<Option<Executed>, Fault> {
         self.shared.scope = scope;
         if !self.shared.is_open {
-            self.shared.before = (self.counters, self.passed_over.len());
+            self.shared.before = (self.last_insert_id, self.passed_over.len());
         }
         self.begin(limits, count)?;
         if matches!(scope, Scope::Transaction { .. }) {
@@ -254,8 +254,8 @@ impl Writer {
             Err(Failure::Fault(fault)) => Err(fault),
             Err(Failure::Result(_) | Failure::Undo) => {
                 self.roll_back()?;
-                let (counters, passed_over) = self.shared.before;
-                self.counters = counters;
+                let (last_insert_id, passed_over) = self.shared.before;
+                self.last_insert_id = last_insert_id;
                 self.passed_over.truncate(passed_over);
                 self.shared.is_open = false;
                 Ok(None)

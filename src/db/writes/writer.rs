@@ -38,7 +38,9 @@ pub(crate) const MAKES_CACHE_STALE: u32 = seen::PRAGMA | seen::OPTIMIZE | seen::
 /// The writer.
 pub struct Writer {
     pub(crate) connection: Connection,
-    pub(crate) counters: Counters,
+    /// The rowid of the last inserted row, which rqlite's JSON also shows for an UPDATE or a DELETE in a later request.
+    /// It is kept here because SQLite's own value, which SQL can read, is reset for each request.
+    pub(crate) last_insert_id: i64,
     pub(crate) shared: Shared,
     pub(crate) foreign_keys: ForeignKeys,
     pub(crate) erasure: Erasure,
@@ -66,15 +68,6 @@ pub struct Writer {
     max_page_count: u32,
 }
 
-/// The values of `last_insert_id` and `rows_affected` for rqlite's JSON. rqlite shows them even for a statement that
-/// didn't write, and they are then left over from an earlier request. Our connection resets SQLite's own counters for
-/// each request, because SQL can read them. The leftover values are therefore kept here.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct Counters {
-    last_insert_id: i64,
-    rows_affected: i64,
-}
-
 /// The writer's state about foreign keys, in addition to SQLite's own flag ([`crate::semantics::foreign_keys`]).
 #[derive(Default)]
 pub(crate) struct ForeignKeys {
@@ -100,9 +93,9 @@ pub(crate) struct Erasure {
 pub(crate) struct Shared {
     pub(crate) scope: Scope,
     pub(crate) is_open: bool,
-    /// The writer's `counters` and the length of its `passed_over` list, from before the transaction. Both are restored
+    /// The writer's `last_insert_id` and the length of its `passed_over` list, from before the transaction. Both are restored
     /// if the transaction is undone.
-    pub(crate) before: (Counters, usize),
+    pub(crate) before: (i64, usize),
     /// `None`: has to be determined again, because the virtual tables or the auto-vacuum mode may have changed.
     pub(crate) database: Option<DatabaseKind>,
     /// Whether a fault has ended a request after some of its statements were committed.
@@ -138,7 +131,7 @@ impl Writer {
     pub fn new(connection: Connection) -> Self {
         Self {
             connection,
-            counters: Counters::default(),
+            last_insert_id: 0,
             shared: Shared::default(),
             foreign_keys: ForeignKeys::default(),
             erasure: Erasure::default(),
@@ -413,27 +406,15 @@ impl Writer {
         std::mem::take(&mut self.deleted_from)
     }
 
-    /// Returns the numbers that rqlite's JSON shows for a statement that ran. `seen` is what the authorizer saw while
-    /// the statement was prepared.
-    pub(crate) fn written(&mut self, seen: u32, is_explain: bool) -> StatementResult {
-        // SAFETY: the connection is open.
-        let (rowid, changes) = unsafe {
-            let db = self.connection.handle();
-            (ffi::sqlite3_last_insert_rowid(db), ffi::sqlite3_changes64(db))
-        };
+    /// Called after each statement of a text. Returns the numbers that rqlite's JSON shows if the text ends here. They
+    /// are 0 unless the text `has_changed_rows`, because they would be those of another write.
+    pub(crate) fn written(&mut self, has_changed_rows: bool) -> StatementResult {
+        let rowid = self.connection.raw.last_insert_rowid();
         if rowid != NO_ROWID {
-            self.counters.last_insert_id = rowid;
+            self.last_insert_id = rowid;
         }
-        let is_dml = seen & seen::WRITE != 0 && seen & seen::SCHEMA == 0;
-        if is_dml && !is_explain {
-            self.counters.rows_affected = changes;
-        }
-        self.last_written()
-    }
-
-    /// Returns the numbers that rqlite's JSON shows for a statement that has written no rows.
-    pub fn last_written(&self) -> StatementResult {
-        let Counters { last_insert_id, rows_affected } = self.counters;
+        let (last_insert_id, rows_affected) =
+            if has_changed_rows { (self.last_insert_id, self.connection.raw.changes() as i64) } else { (0, 0) };
         StatementResult::Write { last_insert_id, rows_affected, elapsed: Duration::ZERO }
     }
 
