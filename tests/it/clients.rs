@@ -29,7 +29,7 @@ fn sqlalchemy_and_pandas() {
     Enterprise 2
     Rocinante 0
     ['Dr. Crusher', 'Jean-Luc']
-    {"error": "UNIQUE constraint failed: ships.name"}
+    {"error": "UNIQUE constraint failed: ships.name", "error_v2": {"message": "UNIQUE constraint failed: ships.name", "sqlite": {"code": 19, "extended_code": 2067}}}
     ['people', 'ships']
        city   people  area
     0  Bern   269588  51.6
@@ -55,10 +55,10 @@ fn faults_of_pyrqlite() {
     let script = "fixtures/clients/pitfalls.py";
     insta::assert_snapshot!(run("target/python/bin/python", &[script], "rqlite+pyrqlite"), @r#"
     after a rollback: Ada
-    one text: {"error": "UNIQUE constraint failed: crew.name"}; Ada
+    one text: {"error": "UNIQUE constraint failed: crew.name", "error_v2": {"message": "UNIQUE constraint failed: crew.name", "sqlite": {"code": 19, "extended_code": 2067}}}; Ada
     one text: no error; Ada,Bo,Cy
     several rows: no error; Ada,Bo,Cy
-    several rows, with the handler: {"error": "UNIQUE constraint failed: crew.name"}; Ada,Bo,Cy
+    several rows, with the handler: {"error": "UNIQUE constraint failed: crew.name", "error_v2": {"message": "UNIQUE constraint failed: crew.name", "sqlite": {"code": 19, "extended_code": 2067}}}; Ada,Bo,Cy
     types: True
     subquery: ['Ada', 'Bo']
     cte: no rows

@@ -33,7 +33,10 @@ fn fk_holds_from_the_first_write_on() {
         *answer.borrow_mut() = given.text();
         given.status == 200
     });
-    assert_eq!(answer.take(), r#"{"results":[{},{},{"error":"FOREIGN KEY constraint failed"}]}"#);
+    assert_eq!(
+        answer.take(),
+        r#"{"results":[{},{},{"error":"FOREIGN KEY constraint failed","error_v2":{"message":"FOREIGN KEY constraint failed","sqlite":{"code":19,"extended_code":787}}}]}"#
+    );
 }
 
 #[test]

@@ -89,7 +89,8 @@ fn a_disallowed_pragma_fails_the_request_in_any_spelling() {
     ] {
         let answer = node.post("/db/execute", json!([pragma, "CREATE TABLE t(a)"]).to_string());
         // For spellings that rqlite doesn't refuse, its clients expect an entry in `results`.
-        let results = if pragma.starts_with("PRAGMA") { json!([]) } else { json!([{"error": "disallowed pragma"}]) };
+        let failed = json!({"error": "disallowed pragma", "error_v2": {"message": "disallowed pragma"}});
+        let results = if pragma.starts_with("PRAGMA") { json!([]) } else { json!([failed]) };
         assert_eq!(answer.json(), json!({"results": results, "error": "disallowed pragma"}), "{pragma}");
     }
 }

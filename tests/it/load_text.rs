@@ -220,7 +220,10 @@ fn a_long_text_is_loaded_whole_or_not_at_all() {
     node.execute("PRAGMA foreign_keys=ON");
 
     let answer = node.post("/db/load", long_text("INSERT INTO t VALUES(7,'again');\n")).text();
-    assert_eq!(answer, r#"{"results":[{"error":"UNIQUE constraint failed: t.a"}]}"#);
+    assert_eq!(
+        answer,
+        r#"{"results":[{"error":"UNIQUE constraint failed: t.a","error_v2":{"message":"UNIQUE constraint failed: t.a","sqlite":{"code":19,"extended_code":1555}}}]}"#
+    );
     assert!(node.query("SELECT name FROM sqlite_schema").is_empty());
 
     let text = long_text("INSERT INTO t(b) VALUES(datetime('now'));\n");
@@ -233,7 +236,10 @@ fn a_long_text_is_loaded_whole_or_not_at_all() {
     // If the database has tables, the text is a single entry of the log, and still all or nothing.
     let other = text.replace(" t(", " u(").replace(" t ", " u ");
     let failing = other.replace("COMMIT;\n", "INSERT INTO nosuch VALUES(1);\nCOMMIT;\n");
-    assert_eq!(node.post("/db/load", failing).text(), r#"{"results":[{"error":"no such table: nosuch"}]}"#);
+    assert_eq!(
+        node.post("/db/load", failing).text(),
+        r#"{"results":[{"error":"no such table: nosuch","error_v2":{"message":"no such table: nosuch","sqlite":{"code":1,"extended_code":1}}}]}"#
+    );
     assert_eq!(tables(&node), r#"["t"]"#);
     assert_eq!(node.post("/db/load", other).text(), r#"{"results":[{"last_insert_id":181,"rows_affected":1}]}"#);
     node.kill();

@@ -111,7 +111,7 @@ fn writes_are_found_by_text_table_and_time() {
         ("from=noon", "from must be a time such as"),
         ("until=", "until must be a time such as"),
         ("limit=0", "limit must be a number from 1 to 1000"),
-        ("limit=x", "limit must be a number from 1 to 1000"),
+        ("limit=x", "limit is not a valid integer"),
         ("deleted=-1", "deleted must be a number of rows"),
         ("next=x", "next must be the value of next in an earlier response"),
         ("next=../5", "next must be the value of next in an earlier response"),

@@ -6,10 +6,9 @@ use harness::node::{Node, get};
 use serde_json::{Value, json};
 
 /// The parameters in `/openapi.json` that rqlite doesn't have, except for `name`, which other endpoints ignore.
-const OURS: [&str; 24] = [
+const OURS: [&str; 23] = [
     "accept", "at", "backup", "beside", "changed", "complete", "deleted", "dry_run", "encoding", "from", "full",
-    "limit", "next", "node", "own", "partial", "promote", "release", "stored", "table", "text", "until", "write",
-    "zone",
+    "next", "node", "own", "partial", "promote", "release", "stored", "table", "text", "until", "write", "zone",
 ];
 
 /// Returns the status and the body of the response.

@@ -17,7 +17,10 @@ fn a_read_that_comes_again_sees_the_schema_as_it_is() {
             "ALTER TABLE t RENAME COLUMN a TO c",
             r#"{"results":[{"columns":["c","b"],"types":["integer","text"],"values":[[1,"x"]]}]}"#,
         ),
-        ("DROP TABLE t", r#"{"results":[{"error":"no such table: t"}]}"#),
+        (
+            "DROP TABLE t",
+            r#"{"results":[{"error":"no such table: t","error_v2":{"message":"no such table: t","sqlite":{"code":1,"extended_code":1}}}]}"#,
+        ),
         ("CREATE VIEW t AS SELECT 7 AS n", r#"{"results":[{"columns":["n"],"types":["integer"],"values":[[7]]}]}"#),
     ];
     let read = "[\"SELECT * FROM t\"]";
@@ -36,7 +39,10 @@ fn a_read_that_comes_again_has_its_own_parameters() {
     let cases = [
         (r#"[["SELECT ? AS a", 1]]"#, r#"{"results":[{"columns":["a"],"types":["integer"],"values":[[1]]}]}"#),
         (r#"[["SELECT ? AS a", "x"]]"#, r#"{"results":[{"columns":["a"],"types":["text"],"values":[["x"]]}]}"#),
-        (r#"["SELECT ? AS a"]"#, r#"{"results":[{"error":"not enough args to execute query: want 1 got 0"}]}"#),
+        (
+            r#"["SELECT ? AS a"]"#,
+            r#"{"results":[{"error":"not enough args to execute query: want 1 got 0","error_v2":{"message":"not enough args to execute query: want 1 got 0"}}]}"#,
+        ),
         (r#"[["SELECT ? AS a", null]]"#, r#"{"results":[{"columns":["a"],"types":[""],"values":[[null]]}]}"#),
     ];
     for (body, expected) in cases {

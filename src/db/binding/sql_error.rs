@@ -22,12 +22,17 @@ pub(crate) fn take_explanation(code: c_int) -> Option<String> {
     if code & 0xff == ffi::SQLITE_IOERR { EXPLANATION.take() } else { None }
 }
 
+/// The extended code that rqlite gives to `SQLITE_FULL` if the cause is AUTOINCREMENT.
+const FULL_AUTOINCREMENT: i32 = 5_394_701;
+
 /// Why a statement failed: SQLite's extended code, and the text for the client.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("{message}")]
 pub struct SqlError {
     pub code: i32,
     pub message: String,
+    /// Whether SQLite itself reports this error. Otherwise this server has only chosen the code that fits best.
+    pub is_from_sqlite: bool,
 }
 
 impl SqlError {
@@ -39,7 +44,12 @@ impl SqlError {
     }
 
     pub fn new(code: i32, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
+        Self { code, message: message.into(), is_from_sqlite: false }
+    }
+
+    /// Returns an error as SQLite would report it.
+    fn like_sqlite(code: i32, message: &str) -> Self {
+        Self { is_from_sqlite: true, ..Self::new(code, message) }
     }
 
     /// Returns an error of our own for which SQLite has no specific code.
@@ -63,12 +73,17 @@ impl SqlError {
 
     /// Returns SQLite's own error for a transaction that exceeds its limit on disk space.
     pub(crate) fn full() -> Self {
-        Self::new(ffi::SQLITE_FULL, "database or disk is full")
+        Self::like_sqlite(ffi::SQLITE_FULL, "database or disk is full")
+    }
+
+    /// Returns rqlite's error for a table with AUTOINCREMENT that has no rowid left.
+    pub(crate) fn exhausted_rowids() -> Self {
+        Self::like_sqlite(FULL_AUTOINCREMENT, "AUTOINCREMENT rowid exhausted")
     }
 
     /// Returns SQLite's own error for a violated foreign key.
     pub(crate) fn foreign_key() -> Self {
-        Self::new(ffi::SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
+        Self::like_sqlite(ffi::SQLITE_CONSTRAINT_FOREIGNKEY, "FOREIGN KEY constraint failed")
     }
 
     /// Returns the primary error code, without the extension.
@@ -78,7 +93,7 @@ impl SqlError {
 
     /// Returns SQLite's own error for a write that doesn't get the write lock in time.
     pub fn locked() -> Self {
-        Self::new(ffi::SQLITE_BUSY, "database is locked")
+        Self::like_sqlite(ffi::SQLITE_BUSY, "database is locked")
     }
 
     /// Returns the error for the first write of a transaction whose reads are no longer current.
@@ -90,12 +105,12 @@ impl SqlError {
 
     /// Returns SQLite's own error for a write on a connection that may only read.
     pub fn readonly() -> Self {
-        Self::new(ffi::SQLITE_READONLY, "attempt to write a readonly database")
+        Self::like_sqlite(ffi::SQLITE_READONLY, "attempt to write a readonly database")
     }
 
     /// Returns SQLite's own error for a statement that its client may not run.
     pub fn unauthorized() -> Self {
-        Self::new(ffi::SQLITE_AUTH, "not authorized")
+        Self::like_sqlite(ffi::SQLITE_AUTH, "not authorized")
     }
 
     /// Whether the error means that a page is damaged. `SQLITE_CORRUPT_VTAB` doesn't count, because SQL can make the
@@ -103,6 +118,11 @@ impl SqlError {
     pub(crate) fn is_about_pages(&self) -> bool {
         let is_corrupt = [ffi::SQLITE_CORRUPT, ffi::SQLITE_NOTADB].contains(&self.primary());
         is_corrupt && self.code != ffi::SQLITE_CORRUPT_VTAB || self.code == ffi::SQLITE_IOERR_CORRUPTFS
+    }
+
+    /// Whether SQLite has found the error by itself. It also reports an interrupt, but only this server causes one.
+    pub fn is_found_by_sqlite(&self) -> bool {
+        self.is_from_sqlite && self.primary() != ffi::SQLITE_INTERRUPT
     }
 
     /// Whether the arguments of a statement don't match its parameters.
@@ -128,7 +148,8 @@ impl SqlError {
         // SAFETY: the caller guarantees that `db` is open. The text is valid until the next call on the connection, and
         // is copied here.
         let message = unsafe { CStr::from_ptr(ffi::sqlite3_errmsg(db)) };
-        Self { code, message: take_explanation(code).unwrap_or_else(|| message.to_string_lossy().into_owned()) }
+        let message = take_explanation(code).unwrap_or_else(|| message.to_string_lossy().into_owned());
+        Self { code, message, is_from_sqlite: true }
     }
 }
 
@@ -162,12 +183,13 @@ impl From<&str> for SqlError {
 impl From<rusqlite::Error> for SqlError {
     fn from(error: rusqlite::Error) -> Self {
         let code = error.sqlite_error().map_or(ffi::SQLITE_ERROR, |error| error.extended_code.get());
+        let is_from_sqlite = error.sqlite_error().is_some();
         let message = match error {
             rusqlite::Error::SqliteFailure(_, Some(message)) => take_explanation(code).unwrap_or(message),
             // A page that is read without SQL fails without a message, and gets here. The explanation isn't taken, so
             // that it is still there for the statement that needed the page.
             error => error.to_string(),
         };
-        Self { code, message }
+        Self { code, message, is_from_sqlite }
     }
 }

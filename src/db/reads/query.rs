@@ -291,7 +291,7 @@ fn take_prepared(
         }
         // Only the last statement runs, so a write before it would be dropped in silence.
         if statement.is_some_and(|statement| !Cached::of_read(statement, seen).is_read()) {
-            return Err(SqlError::new(ffi::SQLITE_READONLY, phrases::WRITE_IN_QUERY));
+            return Err(SqlError::readonly());
         }
     }
 }

@@ -540,8 +540,21 @@ impl<'a> Run<'a> {
                     format!("the request returns more than {} bytes of rows", rows_bytes_max(self.options.limits));
                 Failure::Result(SqlError::new(ffi::SQLITE_INTERRUPT, message))
             }
+            // Hrana's clients get SQLite's error, as from libSQL.
+            Failure::Result(error)
+                if error.code == ffi::SQLITE_FULL && self.writer.stream.is_none() && self.has_exhausted_rowids() =>
+            {
+                Failure::Result(SqlError::exhausted_rowids())
+            }
             failure => failure,
         }
+    }
+
+    /// Whether a counter of AUTOINCREMENT has reached the largest rowid. SQLite then says that the database is full.
+    fn has_exhausted_rowids(&self) -> bool {
+        const SQL: &str = "SELECT EXISTS(SELECT 1 FROM sqlite_sequence WHERE seq = 9223372036854775807)";
+        // The query fails if no table has AUTOINCREMENT.
+        self.writer.connection.value(SQL).unwrap_or(false)
     }
 }
 

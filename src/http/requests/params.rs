@@ -125,6 +125,23 @@ value!(ConsistencyLevel, Kind::OneOf(&["weak", "linearizable", "strong", "none",
     _ => ConsistencyLevel::Weak,
 });
 
+/// The keys with which the result of a failed statement shows its error.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ErrorForms {
+    #[default]
+    Both,
+    /// Only `error`, which is a text.
+    V1,
+    /// Only `error_v2`, which also has SQLite's codes.
+    V2,
+}
+
+value!(ErrorForms, Kind::Words, |text| match text {
+    Some(text) if text.eq_ignore_ascii_case("v1") => ErrorForms::V1,
+    Some(text) if text.eq_ignore_ascii_case("v2") => ErrorForms::V2,
+    _ => ErrorForms::Both,
+});
+
 /// The parameter `timeout`, if the client has set it.
 #[derive(Clone, Copy)]
 pub(crate) struct Timeout(pub Option<std::time::Duration>);
@@ -185,6 +202,8 @@ parameters! {
         pub qualify_columns: bool,
         /// Returns values as stored, without conversion by declared type.
         pub stored: bool,
+        /// With `v1`, a failed statement has only `error`, and with `v2` only `error_v2`. A load always gives both.
+        pub errors: ErrorForms,
     }
 }
 
@@ -241,6 +260,13 @@ mod tests {
         let Execution { db_timeout, forwarding, .. } = read("");
         assert_eq!((db_timeout, forwarding.timeout.or_default().as_secs()), (None, 30));
         assert_eq!(read::<Consistency>("").level, ConsistencyLevel::Weak);
+    }
+
+    #[test]
+    fn an_unknown_form_of_errors_gives_both() {
+        use ErrorForms::{Both, V1, V2};
+        let queries = ["errors=v1", "errors=V2", "errors=v3", "errors", ""];
+        assert_eq!(queries.map(|query| read::<Options>(query).errors), [V1, V2, Both, Both, Both]);
     }
 
     #[test]

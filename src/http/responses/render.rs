@@ -8,7 +8,7 @@
 //!
 //! If a statement fails after some of its rows were rendered, the client gets only the error, as in rqlite: the rows
 //! are removed from the buffer. This is impossible once [`Render::take`] has taken some of these rows for sending. The
-//! connection then has to be closed instead; see [`Render::broken`].
+//! connection then has to be closed instead; see [`Render::is_broken`].
 
 mod rows;
 
@@ -17,10 +17,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use self::rows::{Infinity, Rows};
+use self::rows::Rows;
 use super::slow::SlowLog;
-use crate::requests::params::Options;
+use crate::requests::params::{ErrorForms, Options};
 use rqlite_base::go::json_writer::{Json, Mark};
+use rqlite_db::SqlError;
 use rqlite_db::read_memory::{self, Held, Refusal, Share};
 use rqlite_db::value::{Columns, RowSink, StatementResult, ValueRef};
 
@@ -42,15 +43,10 @@ pub(crate) struct Trailer<'a> {
     pub raft_index: u64,
 }
 
-/// What to do with a response that can't be completed.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Broken {
-    /// Nothing has been sent yet: respond with a plain 500 and this message.
-    Unsent(String),
-    /// A part of the response has already been sent: close the connection, so that the client doesn't mistake that part
-    /// for the whole response.
-    Sent,
-}
+/// A response can't be completed, and a part of it has already been sent. The connection has to be closed, so that the
+/// client doesn't mistake that part for the whole response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Broken;
 
 /// Renders the body of one response.
 ///
@@ -66,7 +62,7 @@ struct Writer {
     /// The position before the first result.
     start: Mark,
     statement: Option<Statement>,
-    broken: Option<Broken>,
+    is_broken: bool,
     /// Number of results so far.
     results: usize,
     /// Logs the statements that were slow.
@@ -116,7 +112,7 @@ impl Render {
             json,
             start,
             statement: Default::default(),
-            broken: Default::default(),
+            is_broken: false,
             results: 0,
             slow,
             memory: Default::default(),
@@ -150,12 +146,12 @@ impl Render {
     /// Takes the bytes that were rendered so far, or nothing once the response is broken. Bytes that were taken can't
     /// be removed any more if their statement fails.
     pub(crate) fn take(&mut self) -> Bytes {
-        if self.0.broken.is_some() { Bytes::new() } else { self.0.take_part() }
+        if self.0.is_broken { Bytes::new() } else { self.0.take_part() }
     }
 
-    /// Returns why the response can't be completed, if so. All further results are then ignored.
-    pub(crate) fn broken(&self) -> Option<&Broken> {
-        self.0.broken.as_ref()
+    /// Whether the response is [`Broken`]. All further results are then ignored.
+    pub(crate) fn is_broken(&self) -> bool {
+        self.0.is_broken
     }
 
     /// Completes the body, and returns the part that was not taken yet.
@@ -188,12 +184,12 @@ impl Writer {
                     self.add_row(&row).err()
                 });
                 match failed {
-                    Some(text) => self.fail(&text, *is_read),
+                    Some(text) => self.fail(&text, None, *is_read),
                     None => self.close(*elapsed),
                 }
             }
-            StatementResult::Error(error) => self.fail(&error.message, false),
-            StatementResult::ReadError(error) => self.fail(&error.message, true),
+            StatementResult::Error(error) => self.fail(&error.message, Some(error), false),
+            StatementResult::ReadError(error) => self.fail(&error.message, Some(error), true),
         }
     }
 
@@ -204,14 +200,14 @@ impl Writer {
     }
 
     fn write_trailer(&mut self, trailer: Trailer) -> Result<Bytes, Broken> {
-        if let Some(broken) = self.broken.take() {
-            return Err(broken);
+        if self.is_broken {
+            return Err(Broken);
         }
         assert!(self.statement.is_none(), "the last result was not ended");
 
         let error = trailer.error.unwrap_or("");
         if !error.is_empty() && !trailer.keeps_results && !self.json.rewind(self.start) {
-            return Err(Broken::Sent);
+            return Err(Broken);
         }
         self.json.close(b']');
         if !error.is_empty() {
@@ -261,7 +257,7 @@ impl Writer {
 
     fn begin_rows(&mut self, columns: &Columns, is_read: bool) {
         assert!(self.statement.is_none(), "the previous result was not ended");
-        if self.broken.is_some() {
+        if self.is_broken {
             return;
         }
         let start = self.json.mark();
@@ -272,18 +268,14 @@ impl Writer {
 
     /// Renders one row. The error is a message for the client.
     fn add_row(&mut self, row: &[ValueRef]) -> Result<(), String> {
-        if self.broken.is_some() {
+        if self.is_broken {
             return Err("the response is broken".to_string());
         }
         let mut statement = self.statement.take().expect("no result was begun for this row");
         statement.rows.count(&mut self.json, row);
         let written = self.reserve(&statement.rows, row).map(|()| statement.rows.write(&mut self.json, row));
         self.statement = Some(statement);
-        written.map_err(|refusal| refusal.to_string())?.map_err(|Infinity(text)| {
-            let broken = if self.json.is_taken() { Broken::Sent } else { Broken::Unsent(text.clone()) };
-            self.broken = Some(broken);
-            text
-        })
+        written.map_err(|refusal| refusal.to_string())
     }
 
     /// Reserves memory for a row with large values.
@@ -309,7 +301,7 @@ impl Writer {
 
     fn close(&mut self, elapsed: Duration) {
         self.count(elapsed);
-        if self.broken.is_some() {
+        if self.is_broken {
             self.statement = None;
             return;
         }
@@ -321,10 +313,10 @@ impl Writer {
 
     /// Renders the error of a statement, in place of its rows. Quirk: as in rqlite, the associative form contains an
     /// empty `rows` after a read, and no `rows` after a write.
-    fn fail(&mut self, text: &str, is_read: bool) {
+    fn fail(&mut self, text: &str, cause: Option<&SqlError>, is_read: bool) {
         self.count(Duration::ZERO);
         let begun = self.statement.take();
-        if self.broken.is_some() {
+        if self.is_broken {
             return;
         }
         let is_read = begun.as_ref().map_or(is_read, |statement| statement.is_read);
@@ -332,7 +324,7 @@ impl Writer {
             && !self.json.rewind(statement.start)
         {
             tracing::warn!("closed a connection, because a read failed after a part of its rows was sent: {text}");
-            self.broken = Some(Broken::Sent);
+            self.is_broken = true;
             return;
         }
 
@@ -343,8 +335,31 @@ impl Writer {
             self.json.open(b'[');
             self.json.close(b']');
         }
-        self.json.key("error");
-        self.json.string(text.as_bytes());
+        if self.options.errors != ErrorForms::V2 {
+            self.json.key("error");
+            self.json.string(text.as_bytes());
+        }
+        if self.options.errors != ErrorForms::V1 {
+            self.write_error_v2(text, cause.filter(|cause| cause.is_found_by_sqlite()));
+        }
+        self.json.close(b'}');
+    }
+
+    /// Renders the second form of an error. An error `of_sqlite` has its codes, and SQLite's wording instead of `text`.
+    fn write_error_v2(&mut self, text: &str, of_sqlite: Option<&SqlError>) {
+        self.json.key("error_v2");
+        self.json.open(b'{');
+        self.json.key("message");
+        self.json.string(of_sqlite.map_or(text, |error| error.message.as_str()).as_bytes());
+        if let Some(error) = of_sqlite {
+            self.json.key("sqlite");
+            self.json.open(b'{');
+            self.json.key("code");
+            self.json.integer(i64::from(error.primary()));
+            self.json.key("extended_code");
+            self.json.integer(i64::from(error.code));
+            self.json.close(b'}');
+        }
         self.json.close(b'}');
     }
 
@@ -373,7 +388,11 @@ impl RowSink for Render {
     }
 
     fn error(&mut self, text: &str) {
-        self.0.fail(text, true);
+        self.0.fail(text, None, true);
+    }
+
+    fn fail(&mut self, error: &SqlError, text: &str) {
+        self.0.fail(text, Some(error), true);
     }
 
     fn refuse(&mut self, refusal: Refusal) {

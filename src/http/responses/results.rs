@@ -143,7 +143,7 @@ fn remaining_chunks(
 
 impl Pending {
     fn is_over(&self) -> bool {
-        self.progress == Progress::Finished || self.render.broken().is_some()
+        self.progress == Progress::Finished || self.render.is_broken()
     }
 }
 

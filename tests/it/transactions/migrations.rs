@@ -146,7 +146,7 @@ fn the_transaction_of_a_request_can_switch_foreign_keys_off() {
     // `results`, because some clients look only there.
     let answer = execute(&node, "/db/execute?transaction", json!(["PRAGMA foreign_keys=OFF", "SELECT 1"]));
     assert!(answer["error"].as_str().unwrap().contains("would end with this transaction"), "{answer}");
-    assert_eq!(answer["results"], json!([{"error": answer["error"]}]));
+    assert_eq!(answer["results"], json!([{"error": answer["error"], "error_v2": {"message": answer["error"]}}]));
 }
 
 const THROUGH_TEMPORARY: [&str; 5] = [

@@ -116,7 +116,8 @@ fn refusals_have_the_form_that_clients_show() {
     assert!(get(&node, "/info").json().as_str().unwrap().contains("embedded replicas"));
     let answer = node
         .post("/db/execute?transaction", json!(["-- The first migration.\nPRAGMA journal_mode=DELETE"]).to_string());
-    assert_eq!(answer.json(), json!({"results": [{"error": "disallowed pragma"}], "error": "disallowed pragma"}));
+    let failed = json!({"error": "disallowed pragma", "error_v2": {"message": "disallowed pragma"}});
+    assert_eq!(answer.json(), json!({"results": [failed], "error": "disallowed pragma"}));
 }
 
 /// Returns a database file whose schema uses features that our SQLite lacks. `sql` is run with stand-ins that our

@@ -4,7 +4,7 @@ use hyper::header::{CONTENT_TYPE, HeaderValue};
 
 use crate::api::{Body, Call, Failure, Params, Response};
 use crate::middleware::proxy;
-use crate::requests::params::{Forwarding, Options, parameters};
+use crate::requests::params::{ErrorForms, Forwarding, Options, parameters};
 use crate::responses::render::{Render, Trailer};
 use crate::responses::response;
 use crate::responses::results::served_by;
@@ -32,7 +32,7 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Load>, body: Body)
         call.writer()?.loads().load_encoded(body.into_data_stream(), call.content_length(), encoding, permit).await?;
     let executed = loaded.executed.unwrap_or_default();
     call.api.metrics.store.num_loads.increment();
-    let mut render = Render::new(params.results);
+    let mut render = Render::new(Options { errors: ErrorForms::Both, ..params.results });
     for result in &executed.results {
         render.result(result);
     }

@@ -61,7 +61,7 @@ impl QueryString {
         for name in ["timeout", "freshness", "db_timeout", "linearizable_timeout"] {
             query.get(name).map(go::Duration::parse).transpose().map_err(|_| Error::Duration(name))?;
         }
-        for name in ["retries", "trailing_logs"] {
+        for name in ["retries", "trailing_logs", "limit"] {
             query.get(name).map(str::parse::<i64>).transpose().map_err(|_| Error::Integer(name))?;
         }
         if query.get("q") == Some("") { Err(Error::EmptyQuery) } else { Ok(query) }
@@ -146,6 +146,7 @@ mod tests {
         check("linearizable_timeout&retries=x", "linearizable_timeout is not a valid duration");
         check("retries=1.5&trailing_logs=x", "retries is not a valid integer");
         check("trailing_logs=&q", "trailing_logs is not a valid integer");
+        check("limit=ten&q", "limit is not a valid integer");
         check("q", "query parameter not set");
         check("q=&q=1", "query parameter not set");
         check("retries=%2B5&trailing_logs=-1&timeout=-1m2.5s&q=x", "");

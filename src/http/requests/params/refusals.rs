@@ -6,10 +6,11 @@ use strsim::normalized_damerau_levenshtein as similarity;
 use super::{Description, Kind, QueryString};
 use rqlite_base::{go, spelling};
 
-/// rqlite's parameters. As in rqlite, an endpoint ignores those that don't apply to it.
-const RQLITE: &str = "associative blob_array compress db_timeout fmt freshness freshness_strict key level \
+/// rqlite's parameters. As in rqlite, an endpoint ignores those that don't apply to it. `at` is missing on purpose: a
+/// client that sends it means the past, and must not read or change the present.
+const RQLITE: &str = "associative blob_array compress db_timeout errors fmt freshness freshness_strict key level limit \
                       linearizable_timeout noleader nonvoters pretty q qualify_columns queue raft_index redirect seconds \
-                      sync tables timeout timings trailing_logs transaction vacuum ver wait";
+                      since sync tables timeout timings trailing_logs transaction vacuum ver wait";
 
 /// Parameters that rqlite doesn't have, but that the endpoints which don't take them ignore nevertheless. The words are
 /// so common that existing clients may use them to label their requests.

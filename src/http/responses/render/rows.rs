@@ -31,9 +31,6 @@ enum Conversion {
     Boolean,
 }
 
-/// Quirk: as in rqlite, an infinite number fails the whole request with this message, not only its statement.
-pub(crate) struct Infinity(pub(crate) String);
-
 impl Rows {
     /// The option `qualify_columns` applies only to reads, not to the rows of a RETURNING clause.
     pub(crate) fn new(options: Options, columns: &Columns, is_read: bool) -> Self {
@@ -82,7 +79,7 @@ impl Rows {
         self.columns.iter().zip(row).map(rendered).sum()
     }
 
-    pub(crate) fn write(&self, json: &mut Json, row: &[ValueRef]) -> Result<(), Infinity> {
+    pub(crate) fn write(&self, json: &mut Json, row: &[ValueRef]) {
         json.item();
         let associative = self.options.associative;
         json.open(if associative { b'{' } else { b'[' });
@@ -96,11 +93,10 @@ impl Rows {
             if self.options.stored {
                 self.write_stored(json, row[*at]);
             } else {
-                self.write_value(json, column, row[*at])?;
+                self.write_value(json, column, row[*at]);
             }
         }
         json.close(if associative { b'}' } else { b']' });
-        Ok(())
     }
 
     /// Writes what comes after the last row.
@@ -113,7 +109,7 @@ impl Rows {
         }
     }
 
-    fn write_value(&self, json: &mut Json, column: &Column, value: ValueRef) -> Result<(), Infinity> {
+    fn write_value(&self, json: &mut Json, column: &Column, value: ValueRef) {
         match (value, column.conversion) {
             (ValueRef::Null, _) => json.literal("null"),
             (ValueRef::Integer(integer), Conversion::Date) => match date::of_integer(integer) {
@@ -123,12 +119,9 @@ impl Rows {
             (ValueRef::Integer(0), Conversion::Boolean) => json.literal("false"),
             (ValueRef::Integer(1), Conversion::Boolean) => json.literal("true"),
             (ValueRef::Integer(integer), _) => json.integer(integer),
-            (ValueRef::Real(real), _) if real.is_infinite() => {
-                let sign = if real > 0.0 { '+' } else { '-' };
-                return Err(Infinity(format!(
-                    "json: error calling MarshalJSON for type *http.DBResults: json: unsupported value: {sign}Inf"
-                )));
-            }
+            // JSON has no infinite numbers.
+            (ValueRef::Real(f64::INFINITY), _) => json.string(b"Infinity"),
+            (ValueRef::Real(f64::NEG_INFINITY), _) => json.string(b"-Infinity"),
             (ValueRef::Real(real), _) => json.real(real),
             (ValueRef::Text(text), Conversion::Date) => {
                 json.string(date::of_text(text).as_ref().map_or(text, String::as_bytes));
@@ -137,7 +130,6 @@ impl Rows {
             (ValueRef::Blob(blob), _) if column.shows_as_text(blob) => json.string(blob),
             (ValueRef::Blob(blob), _) => self.write_blob(json, blob),
         }
-        Ok(())
     }
 
     /// Writes a value so that its type is evident: a REAL has a point or an exponent, and a BLOB is never written as

@@ -1,6 +1,7 @@
 use std::time::Duration;
 
-use super::{Broken, Options, Render, Trailer};
+use super::{Broken, ErrorForms, Options, Render, Trailer};
+use rqlite_db::SqlError;
 use rqlite_db::read_memory::{Limits, ReadMemory, Refusal};
 use rqlite_db::value::{Columns, RowSink, StatementResult, Value};
 use rqlite_os as os;
@@ -96,6 +97,8 @@ fn values_follow_the_declared_type() {
     let int = Value::Integer;
     value("", int(i64::MIN), r#"integer -9223372036854775808"#);
     value("", Value::Real(2.0), "real 2");
+    value("", Value::Real(f64::INFINITY), r#"real "Infinity""#);
+    value("real", Value::Real(f64::NEG_INFINITY), r#"real "-Infinity""#);
     value("", text("a<b"), r#"text "a\u003cb""#);
     value("", Value::Blob(b"abc".into()), r#"text "abc""#);
     value("", Value::Null, " null");
@@ -106,6 +109,9 @@ fn values_follow_the_declared_type() {
     value("boolean", Value::Real(0.5), "boolean 0.5");
     value("bool", int(1), "bool 1");
     value("date", int(0), r#"date "1970-01-01T00:00:00Z""#);
+    for far_off in [253_402_300_800, -62_167_219_201, 1_700_000_000_000_000] {
+        value("date", int(far_off), &format!("date {far_off}"));
+    }
     value("DateTime", text("2021-06-07 08:09"), r#"datetime "2021-06-07T08:09:00Z""#);
     value("timestamp", text("x"), r#"timestamp "x""#);
     value("timestamp", Value::Real(1.5), "timestamp 1.5");
@@ -212,9 +218,9 @@ fn a_statement_that_fails_after_its_rows_were_taken_breaks_the_response() {
     render.row(&[Value::Integer(2).borrow()]).unwrap();
     render.error("integer overflow");
 
-    assert_eq!(render.broken(), Some(&Broken::Sent));
+    assert!(render.is_broken());
     assert!(render.take().is_empty());
-    assert_eq!(render.finish(Trailer::default()), Err(Broken::Sent));
+    assert_eq!(render.finish(Trailer::default()), Err(Broken));
 }
 
 #[test]
@@ -229,19 +235,29 @@ fn a_statement_that_fails_after_others_were_taken_is_withdrawn() {
 }
 
 #[test]
-fn an_infinity_fails_the_request() {
-    let infinity = [Value::Real(f64::INFINITY)];
-    let mut render = Render::new(plain());
-    query(&mut render, &columns(&[("a", "")]), [&infinity[..]]);
-    query(&mut render, &columns(&[("a", "")]), [&[Value::Null][..]]);
-    render.result(&write(1, 1));
-    let text = "json: error calling MarshalJSON for type *http.DBResults: json: unsupported value: +Inf";
-    assert_eq!(render.finish(Trailer::default()), Err(Broken::Unsent(text.into())));
+fn errors_have_the_forms_that_the_client_asks_for() {
+    let message = "UNIQUE constraint failed: t.n";
+    let unique = StatementResult::Error(SqlError { is_from_sqlite: true, ..SqlError::new(2067, message) });
+    let v1 = format!(r#""error":"{message}""#);
+    let v2 = format!(r#""error_v2":{{"message":"{message}","sqlite":{{"code":19,"extended_code":2067}}}}"#);
+    for (errors, want) in [(ErrorForms::Both, format!("{v1},{v2}")), (ErrorForms::V1, v1), (ErrorForms::V2, v2)] {
+        let options = Options { errors, ..plain() };
+        check(options, |render| render.result(&unique), &format!(r#"{{"results":[{{{want}}}]}}"#));
+    }
+}
 
-    let mut render = Render::new(plain());
-    render.take();
-    query(&mut render, &columns(&[("a", "")]), [&infinity[..]]);
-    assert_eq!(render.finish(Trailer::default()), Err(Broken::Sent));
+#[test]
+fn only_errors_that_sqlite_has_found_have_its_codes_and_its_wording() {
+    let interrupt = SqlError { is_from_sqlite: true, ..SqlError::new(9, "interrupted") };
+    let readonly = r#"{"message":"attempt to write a readonly database","sqlite":{"code":8,"extended_code":8}}"#;
+    for (error, text, want) in [
+        (SqlError::readonly(), "attempt to change database via query operation", readonly),
+        (interrupt, "query timeout", r#"{"message":"query timeout"}"#),
+        (SqlError::generic("not enough args"), "not enough args", r#"{"message":"not enough args"}"#),
+    ] {
+        let want = format!(r#"{{"results":[{{"rows":[],"error":"{text}","error_v2":{want}}}]}}"#);
+        check(Options { associative: true, ..Options::default() }, |render| render.fail(&error, text), &want);
+    }
 }
 
 #[test]
@@ -360,5 +376,5 @@ fn text(text: &str) -> Value {
 }
 
 fn plain() -> Options {
-    Options::default()
+    Options { errors: ErrorForms::V1, ..Options::default() }
 }
