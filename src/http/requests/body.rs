@@ -5,8 +5,8 @@
 //! overflow the stack.
 //!
 //! JSON is read token by token, and the first wrong token decides the error, as in rqlite (Go's `json.Decoder.Token`).
-//! Malformed JSON after that token therefore doesn't matter, nor does anything after the end of the array. The way in
-//! which a number is written decides its type: `1` is an integer, `1.0` and `1e3` are not.
+//! Malformed JSON after that token therefore doesn't matter. Only white space may follow the array. The way in which a
+//! number is written decides its type: `1` is an integer, `1.0` and `1e3` are not.
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -79,7 +79,7 @@ pub fn parse_text(body: &[u8]) -> Statements {
 /// `admit` is called with the statements parsed so far, at regular intervals and once at the end. It can stop the
 /// parsing by returning an error.
 ///
-/// Shape: one statement per item of the array, including empty ones (`""`).
+/// Shape: one statement per item of the array, including empty ones (`""`). `null` counts as `[]`.
 /// Errors: the error of the first wrong token, or of `admit`.
 /// Source: rqlite `http/request_parser.go` `ParseRequest`; v10, df4edc42.
 pub fn parse_json<E: From<Error>>(
@@ -90,12 +90,12 @@ pub fn parse_json<E: From<Error>>(
     let text = paired_surrogates(&text);
     let mut json = Jiter::new(text.as_bytes());
 
-    let first = json.peek().map_err(Error::from)?;
-    if first != Peek::Array {
-        return Err(unexpected(&mut json, first, Error::InvalidRequest).into());
-    }
+    let mut next = match json.peek().map_err(Error::from)? {
+        Peek::Array => json.known_array().map_err(Error::from)?,
+        Peek::Null => json.known_null().map(|()| None).map_err(Error::from)?,
+        other => return Err(unexpected(&mut json, other, Error::InvalidRequest).into()),
+    };
     let mut statements = Statements::with_capacity(body.len());
-    let mut next = json.known_array().map_err(Error::from)?;
     while let Some(peek) = next {
         statements.push(&statement(&mut json, peek)?);
         if statements.len().is_multiple_of(ADMIT_INTERVAL) {
@@ -103,6 +103,7 @@ pub fn parse_json<E: From<Error>>(
         }
         next = json.array_step().map_err(Error::from)?;
     }
+    json.finish().map_err(|_| Error::InvalidRequest)?;
     if statements.is_empty() {
         return Err(Error::NoStatements.into());
     }
@@ -358,7 +359,6 @@ mod tests {
         check(r#"[["a",[],[0,255,-0]]]"#, "a x'' x'00FF00'");
         check(r#"[["a","x'0aFF'"," X'' ","x'0g'","x'0'","x'","X'00"]]"#, r#"a x'0AFF' x'' "x'0g'" "x'0'" "x'" "X'00""#);
         check("\n  [\"a\" , [ \"b\" , 1 ] ]\n", "a | b 1");
-        check(r#"["a"] trailing garbage"#, "a");
         check(r#"["",["",1]," "]"#, " |  1 |  ");
     }
 
@@ -369,7 +369,11 @@ mod tests {
         check("\u{feff}[\"a\"]", "invalid JSON body");
         check(r#"{"sql":1}"#, "invalid request");
         check("{garbage", "invalid request");
-        check("null", "invalid request");
+        check(" null\n", "no statements");
+        check("null x", "invalid request");
+        check("[] []", "invalid request");
+        check("[\"a\"]\n[\"b\"]", "invalid request");
+        check(r#"["a"] trailing garbage"#, "invalid request");
         check("nul", "invalid JSON body");
         check("1", "invalid request");
         check(r#""a"#, "invalid JSON body");

@@ -236,6 +236,8 @@ parameters! {
         pub freshness: Option<go::Duration>,
         /// Staleness counts from when the leader wrote an entry. Needs `freshness`.
         pub freshness_strict: bool,
+        /// How long a linearizable read waits for a quorum: `10s` by default, and `0` means `1s`.
+        pub linearizable_timeout: Option<go::Duration>,
     }
 }
 

@@ -19,7 +19,7 @@ use rqlite_db::command::{Statement, Statements};
 use rqlite_store::freshness::Freshness;
 use rqlite_store::query::{ConsistencyLevel, Query, Reads};
 
-/// Timeout of a linearizable read in /db/request, and in /db/query if the client's timeout is zero.
+/// Timeout of a linearizable read in a Hrana stream, and elsewhere if the client's timeout is zero.
 pub(crate) const LINEARIZABLE_TIMEOUT: Duration = Duration::from_secs(1);
 
 parameters! {
@@ -28,15 +28,13 @@ parameters! {
         q: Option<String>,
         execution: Execution,
         consistency: Consistency,
-        /// How long a linearizable read waits for a quorum: `10s` by default, and `0` means `1s`.
-        linearizable_timeout: Option<go::Duration>,
     }
 }
 
 pub(crate) async fn handle(call: Call, Params(params): Params<Present>, body: Body) -> Result<Response, Failure> {
-    let Present { q, execution, consistency, linearizable_timeout } = params;
+    let Present { q, execution, consistency } = params;
     let level = level(&call, consistency.level);
-    if let Some(limit) = linearizable_timeout.filter(|_| level == ConsistencyLevel::Linearizable) {
+    if let Some(limit) = consistency.linearizable_timeout.filter(|_| level == ConsistencyLevel::Linearizable) {
         call.resend.limit_wait(limit.to_std());
     }
     let Received { statements, bytes, held } = receive(&call, q, body).await?;
@@ -48,9 +46,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Present>, body: Bo
         return Ok(response);
     }
     call.api.metrics.http.query_stmts_rx.add(statements.len());
-    let timeout = linearizable_timeout.unwrap_or(go::Duration::from_secs(10)).positive();
     let slow = SlowLog::new(&call, &statements);
-    let query = query(&execution, statements, level, timeout.unwrap_or(LINEARIZABLE_TIMEOUT));
+    let query = query(&execution, statements, level, quorum_timeout(&consistency));
     let reads = call.store()?.query(query).await?;
     read(&call, &execution, reads, held, bytes, slow).await
 }
@@ -72,6 +69,11 @@ pub(crate) fn level(call: &Call, asked: ConsistencyLevel) -> ConsistencyLevel {
     }
 }
 
+/// Returns how long a linearizable read waits for a quorum.
+pub(crate) fn quorum_timeout(params: &Consistency) -> Duration {
+    params.linearizable_timeout.unwrap_or(go::Duration::from_secs(10)).positive().unwrap_or(LINEARIZABLE_TIMEOUT)
+}
+
 /// Sends the results of `reads`. If this node is no longer the leader, forwards the request with its body `bytes` to
 /// the new leader instead.
 pub(crate) async fn read(
@@ -90,7 +92,7 @@ pub(crate) async fn read(
 }
 
 /// Whether this node may answer from its own database, even if it doesn't lead.
-fn is_local(call: &Call, level: ConsistencyLevel) -> bool {
+pub(crate) fn is_local(call: &Call, level: ConsistencyLevel) -> bool {
     if call.store().is_ok_and(|store| !store.reads_own_database()) {
         return false;
     }

@@ -1,7 +1,7 @@
 //! POST /db/request: reads and writes in one request.
 
 use super::execute::{enclosure, is_transaction};
-use super::query::{LINEARIZABLE_TIMEOUT, is_stale, level, query, read};
+use super::query::{is_local, is_stale, level, query, quorum_timeout, read};
 use crate::api::{Body, Call, Failure, Params, Response};
 use crate::middleware::proxy;
 use crate::requests::params::{Consistency, Execution, parameters};
@@ -24,10 +24,14 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Present>, body: Bo
     let Present { execution, consistency } = params;
     let level = level(&call, consistency.level);
     let Received { statements, bytes, held } = receive::json(&call, body).await?;
-    // At these levels, this node answers even if it doesn't lead, provided that all statements are reads.
-    let may_read_here =
-        matches!(level, ConsistencyLevel::None | ConsistencyLevel::Auto) && call.store()?.reads_own_database();
+    let may_read_here = is_local(&call, level);
     let is_read = || statements.texts().flat_map(sql::statements).all(|text| classify(text) == Class::Select);
+    if let Some(limit) = consistency.linearizable_timeout
+        && level == ConsistencyLevel::Linearizable
+        && is_read()
+    {
+        call.resend.limit_wait(limit.to_std());
+    }
     if !may_read_here
         && let Some(response) = proxy::forward_read(&call, execution.forwarding, bytes.clone(), &is_read).await?
     {
@@ -40,8 +44,7 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Present>, body: Bo
     {
         return Ok(response);
     }
-    if reads_only && (level == ConsistencyLevel::None || call.api.standby().is_some()) && is_stale(&call, &consistency)
-    {
+    if reads_only && may_read_here && is_stale(&call, &consistency) {
         return Err(Failure::StaleRead);
     }
     if !reads_only {
@@ -49,7 +52,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Present>, body: Bo
     }
     call.api.metrics.http.request_stmts_rx.add(statements.len());
     let slow = SlowLog::new(&call, &statements);
-    match call.writer()?.request(query(&execution, statements, level, LINEARIZABLE_TIMEOUT), reads_only).await? {
+    let query = query(&execution, statements, level, quorum_timeout(&consistency));
+    match call.writer()?.request(query, reads_only).await? {
         Requested::Reads(reads) => read(&call, &execution, reads, held, bytes, slow).await,
         Requested::Logged(executed, index) => results::executed(&call, &execution, executed, index, held, slow).await,
     }
