@@ -78,9 +78,9 @@ fn the_endpoint_gets_what_rqlite_would_send() {
     node.execute("CREATE TABLE foo(id INTEGER PRIMARY KEY, name TEXT, x REAL, b BLOB)");
     node.execute("INSERT INTO foo(id) VALUES (1)");
     node.execute("UPDATE foo SET name = '<fiona>', x = 1.5, b = x'00ff'");
-    let body = json!(["DELETE FROM foo", "INSERT INTO foo VALUES (10, 'q', 2, 'text'), (11, 'q', -1e30, NULL)"]);
+    let body = json!(["DELETE FROM foo", "INSERT INTO foo VALUES (10, 'q', 2, 'text'), (11, 'q', -1e30, 9e999)"]);
     assert!(node.post("/db/execute", body.to_string()).is_success());
-    endpoint.wait_for(4);
+    endpoint.wait_for(3);
     let bodies = endpoint.bodies.lock().unwrap().join("\n");
     // rqlite lacks this field.
     let bodies = regex_lite::Regex::new(r#""history_id":"\w+","#).unwrap().replace_all(&bodies, "");

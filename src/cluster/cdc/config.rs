@@ -27,7 +27,7 @@ pub struct Settings {
     /// Only changes of tables whose names match are delivered.
     pub(crate) tables: Option<Regex>,
     pub(crate) tls: Tls,
-    /// Maximum number of transactions in one request, and how long a partial batch waits for more transactions.
+    /// Maximum number of log entries in one request, and how long a partial batch waits for more entries.
     pub(crate) batch_size: usize,
     pub(crate) batch_delay: Duration,
     /// How often the high watermark, the number of delivered changes, is replicated.

@@ -85,9 +85,9 @@ struct LeaderTerm {
     committed: watch::Receiver<u64>,
     /// The position up to which changes have been delivered.
     position: changes::Position,
-    /// Maximum number of transactions in the next request. This is lower than the configured batch size after the
+    /// Maximum number of entries in the next request. This is lower than the configured batch size after the
     /// endpoint has refused a request as too large.
-    transactions_max: usize,
+    entries_max: usize,
     /// The number of delivered changes in the replicated state, and when it was set.
     watermark: u64,
     watermark_at: Instant,
@@ -131,7 +131,7 @@ impl Delivery {
             envelopes,
             committed,
             position,
-            transactions_max: self.settings.batch_size,
+            entries_max: self.settings.batch_size,
             watermark: delivered,
             watermark_at: Instant::now(),
         };
@@ -197,12 +197,12 @@ impl Delivery {
             envelopes.submit(|envelopes| envelopes.history_id = history_id);
             envelopes.call(move |envelopes| envelopes.batch(start, max)).await
         };
-        let mut batch = next(term.transactions_max).await?;
+        let mut batch = next(term.entries_max).await?;
         if batch.is_partial && batch.changes > 0 {
             if !self.wait(term, self.settings.batch_delay).await {
                 return Ok(());
             }
-            batch = next(term.transactions_max).await?;
+            batch = next(term.entries_max).await?;
         }
         let counters = &self.metrics.cdc_service;
         let mut backoff = self.settings.backoff;
@@ -212,7 +212,7 @@ impl Delivery {
                 counters.num_events_tx_ok.add(batch.changes);
                 counters.num_bytes_tx.add(batch.length as usize);
                 self.report_success(batch.last_entry);
-                term.transactions_max = (term.transactions_max + 1).min(self.settings.batch_size);
+                term.entries_max = (term.entries_max + 1).min(self.settings.batch_size);
                 break;
             };
             counters.num_events_tx_failed.add(batch.changes);
@@ -220,8 +220,8 @@ impl Delivery {
                 return Ok(());
             }
             if matches!(error, Error::TooLarge { .. }) {
-                term.transactions_max = (batch.transactions / 2).max(1);
-                let smaller = next(term.transactions_max).await?;
+                term.entries_max = (batch.entries / 2).max(1);
+                let smaller = next(term.entries_max).await?;
                 if smaller.end.number < batch.end.number {
                     batch = smaller;
                     continue;
@@ -242,7 +242,7 @@ impl Delivery {
             }
             retries += 1;
             // Build the batch again, because some of its changes may have been removed during the wait.
-            batch = next(term.transactions_max).await?;
+            batch = next(term.entries_max).await?;
             counters.retries.increment();
             backoff = if self.settings.is_exponential { (backoff * 2).min(self.settings.backoff_max) } else { backoff };
         }

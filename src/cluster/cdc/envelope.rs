@@ -1,5 +1,5 @@
 //! Builds the *envelope*, the JSON body that the endpoint receives. It contains recorded changes, grouped by
-//! transaction.
+//! log entry.
 //!
 //! ```text
 //! {"service_id":"…","node_id":"…","history_id":"…","payload":[
@@ -7,7 +7,7 @@
 //!     {"op":"INSERT","table":"foo","new_row_id":1,"after":{"id":1,"name":"fiona"}} ]} ]}
 //! ```
 //!
-//! A transaction can change any number of rows, so the JSON is streamed in pieces. The JSON is generated twice: the
+//! An entry can change any number of rows, so the JSON is streamed in pieces. The JSON is generated twice: the
 //! first pass only computes its length, and the second pass sends it.
 //!
 //! Source: `docs/reference/server.md`.
@@ -33,8 +33,8 @@ pub(crate) struct Batch {
     pub changes: usize,
     /// Log entry of the last change.
     pub last_entry: u64,
-    pub transactions: usize,
-    /// Whether more transactions would fit.
+    pub entries: usize,
+    /// Whether more entries would fit.
     pub is_partial: bool,
 }
 
@@ -47,14 +47,14 @@ pub(crate) struct Envelopes {
     pub history_id: String,
     /// Sequence number of the envelope that is being generated.
     current: u64,
-    /// Maximum number of transactions in the current envelope.
-    transactions_max: usize,
+    /// Maximum number of entries in the current envelope.
+    entries_max: usize,
     json: Json,
     position: Position,
-    /// Log entry and number of the transaction that is being written.
-    transaction: Option<(u64, u32)>,
+    /// Index of the entry that is being written.
+    entry: Option<u64>,
     has_ended: bool,
-    transactions: usize,
+    entries: usize,
     changes: usize,
     last_entry: u64,
 }
@@ -67,12 +67,12 @@ impl Envelopes {
             node_id: node_id.into(),
             history_id: String::new(),
             current: 0,
-            transactions_max: 0,
+            entries_max: 0,
             json: Json::new(false),
             position: Position::default(),
-            transaction: None,
+            entry: None,
             has_ended: false,
-            transactions: 0,
+            entries: 0,
             changes: 0,
             last_entry: 0,
         }
@@ -83,10 +83,9 @@ impl Envelopes {
         self.reader.find(delivered)
     }
 
-    /// Returns the batch that begins at `start` and has at most `transactions_max` transactions. The changes of one log
-    /// entry are never split between batches, even if that exceeds the limit.
-    pub(crate) fn batch(&mut self, start: Position, transactions_max: usize) -> io::Result<Batch> {
-        let number = self.begin(start, transactions_max);
+    /// Returns the batch that begins at `start` and has at most `entries_max` log entries.
+    pub(crate) fn batch(&mut self, start: Position, entries_max: usize) -> io::Result<Batch> {
+        let number = self.begin(start, entries_max);
         let mut length = 0;
         while let Some(piece) = self.piece(number, u64::MAX)? {
             length += piece.len() as u64;
@@ -97,20 +96,20 @@ impl Envelopes {
             length,
             changes: self.changes,
             last_entry: self.last_entry,
-            transactions: self.transactions,
-            is_partial: self.transactions < transactions_max,
+            entries: self.entries,
+            is_partial: self.entries < entries_max,
         })
     }
 
-    /// Starts a new envelope with at most `transactions_max` transactions, and returns its sequence number.
-    pub(crate) fn begin(&mut self, start: Position, transactions_max: usize) -> u64 {
+    /// Starts a new envelope with at most `entries_max` entries, and returns its sequence number.
+    pub(crate) fn begin(&mut self, start: Position, entries_max: usize) -> u64 {
         self.current += 1;
         self.position = start;
-        self.transaction = None;
+        self.entry = None;
         self.has_ended = false;
-        self.transactions = 0;
+        self.entries = 0;
         self.changes = 0;
-        self.transactions_max = transactions_max;
+        self.entries_max = entries_max;
         self.json = Json::new(false);
         self.json.open(b'{');
         if !self.settings.service_id.is_empty() {
@@ -141,8 +140,8 @@ impl Envelopes {
             // All changes of an entry go into one request, so that the endpoint can recognise duplicates by the entry's
             // index.
             let is_full = |change: &Change| {
-                let is_other = self.transaction.is_some_and(|(index, _)| index != change.index);
-                is_other && self.is_wanted(change) && self.transactions >= self.transactions_max
+                let is_other = self.entry.is_some_and(|index| index != change.index);
+                is_other && self.is_wanted(change) && self.entries >= self.entries_max
             };
             match next.filter(|change| !is_full(change)) {
                 Some(change) if self.is_wanted(&change) => self.add(&change),
@@ -162,7 +161,7 @@ impl Envelopes {
     }
 
     fn end(&mut self) {
-        if self.transaction.take().is_some() {
+        if self.entry.take().is_some() {
             self.json.close(b']');
             self.json.close(b'}');
         }
@@ -172,10 +171,10 @@ impl Envelopes {
     }
 
     fn add(&mut self, change: &Change) {
-        let transaction = Some((change.index, change.transaction));
+        let entry = Some(change.index);
         let json = &mut self.json;
-        if self.transaction != transaction {
-            if self.transaction.is_some() {
+        if self.entry != entry {
+            if self.entry.is_some() {
                 json.close(b']');
                 json.close(b'}');
             }
@@ -187,8 +186,8 @@ impl Envelopes {
             json.unsigned(change.time_ms);
             json.key("events");
             json.open(b'[');
-            self.transaction = transaction;
-            self.transactions += 1;
+            self.entry = entry;
+            self.entries += 1;
         }
         self.changes += 1;
         self.last_entry = change.index;
@@ -233,9 +232,11 @@ fn write_value(value: &Value, json: &mut Json) {
     match &value.kind {
         Some(Kind::Integer(integer)) => json.integer(*integer),
         Some(Kind::Real(real)) if real.is_finite() => json.real(*real),
+        // JSON has no infinite numbers. SQLite stores no NaN.
+        Some(Kind::Real(real)) if *real > 0.0 => json.string(b"Infinity"),
+        Some(Kind::Real(_)) => json.string(b"-Infinity"),
         Some(Kind::Text(text)) => json.string(text),
         Some(Kind::Blob(blob)) => json.base64(blob),
-        // JSON has no infinite numbers.
-        None | Some(Kind::Real(_)) => json.literal("null"),
+        None => json.literal("null"),
     }
 }
