@@ -108,7 +108,9 @@ fn a_client_that_waits_at_a_follower_gets_only_its_own_error() {
     let both = r#"["INSERT INTO t VALUES(2)", "INSERT INTO t VALUES(1)"]"#;
     let failed = node.post("/db/execute?queue&wait&transaction", both);
     assert_eq!(error(&failed), "statement 2: UNIQUE constraint failed: t.a");
+    // Single statements share a batch, and still keep no rows if they fail.
+    accepted(&node.post("/db/execute?queue&transaction", insert(3)));
     let failed = node.post("/db/execute?queue&wait&transaction", r#"["INSERT OR FAIL INTO t VALUES(2), (1)"]"#);
     assert_eq!(error(&failed), "UNIQUE constraint failed: t.a");
-    assert_eq!(node.query("SELECT a FROM t"), [json!([1])]);
+    assert_eq!(node.query("SELECT a FROM t"), [json!([1]), json!([3])]);
 }

@@ -14,6 +14,7 @@ use super::{Parameter, Statement};
 const STATEMENTS: u32 = 1;
 const TRANSACTION: u32 = 2;
 pub(super) const BORDERS: u32 = 3;
+const ATOMIC: u32 = 4;
 
 /// The first byte of an encoded statement whose SQL isn't empty: the protobuf key of the field `sql`.
 const SQL_KEY: u8 = 1 << 3 | WireType::LengthDelimited as u8;
@@ -26,6 +27,8 @@ pub struct Statements {
     count: usize,
     /// If several queued requests were appended: the position of the first statement of each request but the first.
     borders: Vec<u32>,
+    /// The positions of the statements that are [atomic](Statements::make_atomic).
+    atomic: Vec<u32>,
 }
 
 /// The message `Execute` of command.proto.
@@ -74,6 +77,17 @@ impl Statements {
         self.borders.binary_search(&(number as u32)).is_ok()
     }
 
+    /// Makes each statement a transaction of its own, so that it changes nothing if it fails. Otherwise the conflict
+    /// resolution FAIL keeps the rows before the failure.
+    pub fn make_atomic(&mut self) {
+        self.atomic = (0..self.count as u32).collect();
+    }
+
+    /// Whether the statement with this number is [atomic](Statements::make_atomic).
+    pub(crate) fn is_atomic(&self, number: usize) -> bool {
+        self.atomic.binary_search(&(number as u32)).is_ok()
+    }
+
     /// Adds the statements of another request.
     pub fn append(&mut self, others: Self) {
         if self.count == 0 {
@@ -81,6 +95,8 @@ impl Statements {
             return;
         }
         self.borders.extend((others.count > 0).then_some(self.count as u32));
+        let before = self.count as u32;
+        self.atomic.extend(others.atomic.iter().map(|number| before + number));
         self.encoded.extend_from_slice(&others.encoded);
         self.count += others.count;
     }
@@ -92,6 +108,7 @@ impl Statements {
         };
         self.encoded.truncate(self.iter_from(0).take(kept).last().map_or(0, |(end, _)| end));
         self.borders.truncate(count - 1);
+        self.atomic.retain(|number| (*number as usize) < kept);
         self.count = self.count.min(kept);
         true
     }
@@ -164,6 +181,7 @@ impl Message for Execute {
         if self.transaction {
             encoding::bool::encode(TRANSACTION, &true, buffer);
         }
+        encoding::uint32::encode_packed(ATOMIC, &self.statements.atomic, buffer);
     }
 
     fn merge_field(
@@ -189,6 +207,7 @@ impl Message for Execute {
             }
             TRANSACTION => encoding::bool::merge(wire_type, &mut self.transaction, buffer, context),
             BORDERS => encoding::uint32::merge_repeated(wire_type, &mut self.statements.borders, buffer, context),
+            ATOMIC => encoding::uint32::merge_repeated(wire_type, &mut self.statements.atomic, buffer, context),
             _ => encoding::skip_field(wire_type, tag, buffer, context),
         }
     }
@@ -196,6 +215,7 @@ impl Message for Execute {
     fn encoded_len(&self) -> usize {
         self.statements.encoded.len()
             + encoding::uint32::encoded_len_packed(BORDERS, &self.statements.borders)
+            + encoding::uint32::encoded_len_packed(ATOMIC, &self.statements.atomic)
             + if self.transaction { encoding::bool::encoded_len(TRANSACTION, &true) } else { 0 }
     }
 

@@ -17,7 +17,7 @@ use rusqlite::statements::page_changes;
 use tokio::time::Instant;
 
 use super::alter_column;
-use super::writer::{MAKES_CACHE_STALE, Writer};
+use super::writer::{MAKES_CACHE_STALE, Scope, Writer};
 use crate::SqlError;
 use crate::binding::cache::{Cached, TEXT_MAX};
 use crate::binding::fault::{Failure, Fault};
@@ -179,7 +179,11 @@ impl<'a> Run<'a> {
             if statement.sql.is_empty() {
                 continue;
             }
-            let result = self.text(statement.sql, &statement.parameters);
+            let result = if self.needs_own_transaction(number) {
+                self.text_in_own_transaction(statement.sql, &statement.parameters)
+            } else {
+                self.text(statement.sql, &statement.parameters)
+            };
             self.note_row_counts();
             let may_go_on = std::mem::take(&mut self.has_failed_cleanly) && !is_transaction;
             match result {
@@ -216,6 +220,24 @@ impl<'a> Run<'a> {
             self.executed.error.get_or_insert_with(|| STILL_OPEN.into());
         }
         Ok(())
+    }
+
+    /// Whether the text with this number is atomic, and nothing else would roll it back. In the shared transaction, a
+    /// statement that fails halfway undoes that transaction, and then runs again without sharing.
+    fn needs_own_transaction(&self, number: usize) -> bool {
+        self.writer.rules.has_atomic_statements
+            && self.writer.shared.scope == Scope::Unshared
+            && !self.request.transaction
+            && self.request.statements.is_atomic(number)
+    }
+
+    fn text_in_own_transaction(&mut self, text: &str, parameters: &[Parameter]) -> Result<StatementResult, Failure> {
+        self.text("BEGIN", &[])?;
+        let result = self.text(text, parameters).and_then(|result| self.text("COMMIT", &[]).map(|_| result));
+        if matches!(result, Err(Failure::Result(_))) {
+            self.writer.roll_back()?;
+        }
+        result
     }
 
     fn note_row_counts(&mut self) {
@@ -614,7 +636,40 @@ pub(crate) fn too_few_arguments(wanted: usize, got: usize) -> SqlError {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::command::{self, Statements};
+    use crate::semantics::rules::Rules;
     use crate::testing::{execute, writer};
+
+    #[test]
+    fn an_atomic_statement_keeps_no_rows_from_before_its_failure() {
+        let batch = ["(1)", "(2), (1)", "(3), (0)", "(4)"];
+        assert_eq!(rows(Rules::CURRENT, &batch), "1,4");
+        assert_eq!(rows(Rules::CURRENT, &["(1), (1)"]), "");
+        assert_eq!(rows(Rules { has_atomic_statements: false, ..Rules::CURRENT }, &batch), "1,2,3,4");
+
+        /// Returns the rows after an entry with one queued INSERT for each of the `values`.
+        fn rows(rules: Rules, values: &[&str]) -> String {
+            let directory = tempfile::tempdir().unwrap();
+            let mut writer = writer(&directory.path().join("db"));
+            writer.follow(rules).unwrap();
+            let schema = "CREATE TABLE t(n UNIQUE ON CONFLICT FAIL);
+                CREATE TRIGGER g BEFORE INSERT ON t WHEN new.n = 0 BEGIN SELECT RAISE(FAIL, 'sold out'); END";
+            writer.internal(schema).unwrap();
+            let mut request = Execute::default();
+            for values in values {
+                let sql = format!("INSERT INTO t VALUES {values}");
+                let mut queued = Statements::from([command::Statement { sql, parameters: Vec::new() }]);
+                queued.make_atomic();
+                request.statements.append(queued);
+            }
+            let request: Execute = prost::Message::decode(&prost::Message::encode_to_vec(&request)[..]).unwrap();
+            let limits = &Limits::default();
+            let options = Options { limits, reads: Reads::Counts, wants_rows: true, shares: false, stream: None };
+            let executed = writer.execute(&request, &options).unwrap().unwrap();
+            assert_eq!((executed.results.len(), executed.error), (values.len(), None));
+            writer.connection.value("SELECT coalesce(group_concat(n), '') FROM t").unwrap()
+        }
+    }
 
     #[test]
     fn errors_keep_their_codes() {

@@ -49,7 +49,10 @@ impl Writer {
     }
 
     fn run_request(&mut self, request: &Execute, options: &Options<'_>) -> Result<Option<Executed>, Fault> {
-        let has_several = !request.transaction && request.statements.len() > 1;
+        // An atomic statement runs differently in a shared transaction, so it must begin in one on every node, as the
+        // statements of a longer request do.
+        let is_atomic = self.rules.has_atomic_statements && request.statements.is_atomic(0);
+        let has_several = !request.transaction && (request.statements.len() > 1 || is_atomic);
         let attempt = |writer: &mut Self, scope, count| {
             writer.attempt(options.limits, scope, count, |writer| run(writer, request, options, count))
         };

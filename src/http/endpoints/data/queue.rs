@@ -10,7 +10,7 @@ use crate::requests::receive::Received;
 use crate::requests::{body, receive};
 use crate::responses::render::{Render, Trailer};
 use crate::responses::response;
-use rqlite_base::sql;
+use rqlite_base::sql::{self, Class, classify};
 use rqlite_cluster::client;
 use rqlite_cluster::queue::{Error, REQUEST_BYTES_MAX, Request};
 use rqlite_db::command::Statements;
@@ -61,7 +61,7 @@ async fn push(call: &Call, params: &Queued, body: Body) -> Result<(i64, Option<S
     if !params.noleader && !store.is_leader() && store.leader().is_none() {
         return Err(Failure::LeaderNotFound);
     }
-    let Received { statements, held, .. } = match receive::json(call, body).await {
+    let Received { mut statements, held, .. } = match receive::json(call, body).await {
         // A request without statements is allowed here: the client waits for the writes that were queued before it.
         Err(Failure::Body(body::Error::NoStatements)) if params.wait => {
             Received { statements: Statements::default(), bytes: Bytes::new(), held: call.api.memory.reservation() }
@@ -75,7 +75,12 @@ async fn push(call: &Call, params: &Queued, body: Body) -> Result<(i64, Option<S
     counters.queued_executions_num_stmts_rx.add(statements.len());
     let limit = params.timeout.or_default();
     let queue = &call.open()?.queue;
-    let is_transaction = params.transaction && can_fail_halfway(&statements);
+    // Only a request with several statements gets a batch of its own: gorqlite and pyrqlite ask for a transaction in
+    // every request, and would lose the batching that the queue is for.
+    let is_transaction = params.transaction && has_several(&statements);
+    if params.transaction && !is_transaction && has_write(&statements) {
+        statements.make_atomic();
+    }
     let enclosure = match (is_transaction, queue.options.transaction) {
         (true, _) => Enclosure::Own,
         (false, true) => Enclosure::Shared,
@@ -110,12 +115,10 @@ async fn push(call: &Call, params: &Queued, body: Body) -> Result<(i64, Option<S
     Ok((sequence_number, None))
 }
 
-/// Whether the SQL shows that a failure could leave a part of its changes behind. Only then does a request get a
-/// transaction, and so a batch, of its own: gorqlite and pyrqlite ask for a transaction in every request, and would
-/// lose the batching that the queue is for.
-fn can_fail_halfway(request: &Statements) -> bool {
-    let mut statements = request.texts().flat_map(sql::statements);
-    // SQLite rolls back a single statement that fails, unless it has `OR FAIL`.
-    let has_or_fail = statements.next().is_some_and(|first| sql::words(first).any(|word| word.is("FAIL")));
-    has_or_fail || statements.next().is_some()
+fn has_several(request: &Statements) -> bool {
+    request.texts().flat_map(sql::statements).nth(1).is_some()
+}
+
+fn has_write(request: &Statements) -> bool {
+    request.texts().flat_map(sql::statements).any(|statement| matches!(classify(statement), Class::Write(..)))
 }
