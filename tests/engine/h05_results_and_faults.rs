@@ -56,7 +56,7 @@ fn poison_is_a_result() {
         &["CREATE TABLE a(id INTEGER PRIMARY KEY AUTOINCREMENT, v)", "INSERT INTO a VALUES (9223372036854775807, 1)"],
         "INSERT INTO a(v) VALUES (2)",
         none,
-        "database or disk is full",
+        "AUTOINCREMENT rowid exhausted",
     );
     check_error_is_a_result(
         &["CREATE VIRTUAL TABLE f USING fts5(x, content='')"],
