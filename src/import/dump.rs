@@ -74,7 +74,7 @@ pub struct TextSummary {
     /// Whether `PRAGMA foreign_keys=OFF` comes too late to have an effect, and has to be moved to the beginning (see
     /// [`super::foreign_keys`]).
     pub has_late_pragma: bool,
-    /// Whether a statement has to be changed, because rqlite has dumped it wrongly (see [`super::rqlite_dump`]).
+    /// Whether a statement has to be changed, so that a dump can be loaded (see [`super::rqlite_dump`]).
     pub is_repaired: bool,
     /// Whether the text has virtual tables as rqlite dumps them.
     pub has_dumped_virtual_tables: bool,
@@ -417,6 +417,19 @@ mod tests {
         });
         check("CREATE TABLE t(a);\0\nINSERT INTO t VALUES(1);\0", "CREATE TABLE t(a); \nINSERT INTO t VALUES(1);");
         check("INSERT INTO t VALUES('a\rb');", "INSERT INTO t VALUES('a\rb');");
+    }
+
+    #[test]
+    fn a_dump_may_replace_the_rows_of_shadow_tables() {
+        let create = "CREATE VIRTUAL TABLE f USING fts3(a);\n";
+        let rows = "DELETE FROM \"f_content\";\nDELETE FROM \"f_segdir\";\n";
+        let stat = "DELETE FROM \"f_stat\";";
+        let unlock = "PRAGMA writable_schema=ON;";
+        let missing = "CREATE TABLE IF NOT EXISTS 'f_stat'(id INTEGER PRIMARY KEY, value BLOB);";
+        check(&format!("{create}{rows}{stat}"), &format!("{create}{unlock} {rows}{unlock} {missing} {stat}"));
+        for other in ["DELETE FROM \"f\";", "DELETE FROM f_content;", "DELETE FROM \"f_content\" WHERE docid = 1;"] {
+            check(&format!("{create}{other}"), &format!("{create}{other}"));
+        }
     }
 
     #[test]

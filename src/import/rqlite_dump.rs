@@ -3,11 +3,15 @@
 //!
 //! - Tables are sorted by name, so the rows of `sqlite_sequence` can come before the first table with AUTOINCREMENT. At
 //!   that point `sqlite_sequence` doesn't exist yet.
-//! - The dump creates and fills a virtual table, and then tries to create its shadow tables, which the virtual table
-//!   has already created. Only the shadow tables have the complete data, such as the rowids of a full-text index. The
-//!   repair therefore keeps them, and inserts the virtual table directly into `sqlite_schema`, as other dumps do.
+//! - Before v10.11.2, the dump creates and fills a virtual table, and then tries to create its shadow tables, which the
+//!   virtual table has already created. Only the shadow tables have the complete data, such as the rowids of a
+//!   full-text index. The repair therefore keeps them, and inserts the virtual table directly into `sqlite_schema`.
 //! - If the definition of a view or an index ends with a `--` comment, the semicolon after it becomes a part of the
 //!   comment.
+//!
+//! Later dumps of rqlite, and those of a node, create a virtual table and then replace the rows of its shadow tables. A
+//! load may write to these only after `PRAGMA writable_schema`, which also makes it check the database at its end. That
+//! pragma is added here.
 //!
 //! These repairs don't change the result of a text that would load without them.
 
@@ -18,6 +22,9 @@ const CLEAR_COUNTERS: &str = "DELETE FROM \"sqlite_sequence\";";
 
 /// Makes SQLite create `sqlite_sequence`.
 const CREATE_COUNTERS: &str = "CREATE TABLE rqlite_needs_sqlite_sequence(id INTEGER PRIMARY KEY AUTOINCREMENT); DROP TABLE rqlite_needs_sqlite_sequence;";
+
+/// Lets the rest of a load write to shadow tables and to `sqlite_schema`. It ends with the load.
+const UNLOCK: &str = "PRAGMA writable_schema=ON;";
 
 /// For each known module, the suffix of one shadow table that the module always creates.
 const SHADOWS: [(&str, &str); 8] = [
@@ -43,11 +50,14 @@ pub(super) struct Repairer {
     /// Whether the text has shown that its virtual tables were dumped by rqlite.
     pub has_dumped_virtual_tables: bool,
     has_counters: bool,
+    is_unlocked: bool,
     virtual_tables: Vec<Created>,
 }
 
 /// A virtual table that the text has created.
 struct Created {
+    name: String,
+    module: String,
     /// The beginning of the `INSERT` statements that rqlite writes for this table.
     insert: String,
     /// The name of one of its shadow tables.
@@ -71,8 +81,12 @@ impl Repairer {
         if sql == CLEAR_COUNTERS && !std::mem::replace(&mut self.has_counters, true) {
             return Some(format!("{blank}{CREATE_COUNTERS} {sql}"));
         }
-        if sql.starts_with("CREATE TABLE ") {
-            self.has_counters |= words(sql).any(|word| word.is("AUTOINCREMENT"));
+        let creates_table = sql.starts_with("CREATE TABLE ");
+        self.has_counters |= creates_table && words(sql).any(|word| word.is("AUTOINCREMENT"));
+        if let Some(before) = self.before_replacing_shadow(sql) {
+            return Some(format!("{blank}{before} {sql}"));
+        }
+        if creates_table {
             let name = words(sql).nth(2)?.name()?;
             self.has_dumped_virtual_tables |=
                 self.virtual_tables.iter().any(|table| table.shadow.as_deref() == Some(&name));
@@ -91,22 +105,46 @@ impl Repairer {
         may_end_in_comment.then(|| with_hidden_semicolons(statement)).flatten()
     }
 
-    /// Records the virtual table that `sql` creates. If `converts_virtual_tables` is set, returns the statements that
-    /// insert it directly into `sqlite_schema`.
+    /// If `sql` begins to replace a shadow table as a dump does, returns the statements that have to run before it.
+    fn before_replacing_shadow(&mut self, sql: &str) -> Option<String> {
+        let rest = sql.strip_prefix("DELETE FROM ").or_else(|| sql.strip_prefix("CREATE TABLE IF NOT EXISTS "))?;
+        // Scripts have such statements too, but a dump quotes the name, and has no WHERE.
+        if !rest.starts_with(['"', '\'']) || words(rest).nth(1).is_some_and(|word| word.is("WHERE")) {
+            return None;
+        }
+        let name = words(rest).next()?.name()?;
+        let suffix = |table: &Created| name.strip_prefix(table.name.as_str())?.strip_prefix('_').map(String::from);
+        let (table, suffix) = self.virtual_tables.iter().rev().find_map(|table| Some((table, suffix(table)?)))?;
+        // FTS3 creates this table only when it first needs it, and rqlite's dump doesn't create it either.
+        let may_be_missing = table.module == "fts3" && suffix == "stat" && sql.starts_with("DELETE");
+        let was_unlocked = std::mem::replace(&mut self.is_unlocked, true);
+        if may_be_missing {
+            let name = literal(&name);
+            return Some(format!("{UNLOCK} CREATE TABLE IF NOT EXISTS {name}(id INTEGER PRIMARY KEY, value BLOB);"));
+        }
+        (!was_unlocked).then(|| UNLOCK.into())
+    }
+
+    /// Records the virtual table that `sql` creates. If the table has to be inserted directly into `sqlite_schema`,
+    /// returns the statements for that.
     fn virtual_table(&mut self, sql: &str) -> Option<String> {
         let name = words(sql).nth(3)?.name()?;
         let module = VirtualTable::of(sql)?.module;
+        // A log entry may not use `dbstat`, because it shows where a node keeps its pages.
+        let is_inserted = self.converts_virtual_tables || module == "dbstat";
         self.virtual_tables.push(Created {
             insert: format!("INSERT INTO {} VALUES(", identifier(&name)),
             shadow: SHADOWS.iter().find(|(known, _)| *known == module).map(|(_, end)| format!("{name}{end}")),
             is_read_only: READ_ONLY.contains(&module.as_str()),
+            name: name.to_string(),
+            module,
         });
         let name = literal(&name);
         let definition = literal(sql.trim_end_matches(';'));
-        self.converts_virtual_tables.then(|| {
+        is_inserted.then(|| {
             format!(
-                "PRAGMA writable_schema=ON; INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql) \
-                 VALUES('table',{name},{name},0,{definition}); PRAGMA writable_schema=OFF;"
+                "{UNLOCK} INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql) \
+                 VALUES('table',{name},{name},0,{definition});"
             )
         })
     }

@@ -1,5 +1,5 @@
 //! Loads each database of `fixtures/dumps`, dumps it, and restores the dump, both with /db/load and with the stock
-//! sqlite3 shell. Also loads the dump that rqlite has written of it.
+//! sqlite3 shell. Also loads the dumps that rqlite has written of it.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use crate::database_content::Content;
 use crate::system_sqlite;
 
 /// The cases in which rqlite's dump can't be loaded, or loses rows or parts of strings.
-const BROKEN: &[&str] = &["02", "07", "12", "13", "16", "17", "21", "22", "28"];
+const BROKEN: &[&str] = &["02", "07", "16", "17", "21", "22"];
 
 /// The cases in which rqlite's dump lacks a part of the data, so that no load can restore it.
 const INCOMPLETE: &[&str] = &["04", "16", "17", "21"];
@@ -72,12 +72,18 @@ fn every_case_comes_back() {
         get(&node, "/db/backup?fmt=delete", "restored");
         assert_eq!(Content::of(&path("restored")), original, "{name}");
 
-        if !INCOMPLETE.contains(&&name[..2]) {
+        // For virtual tables, there are also the forms of rqlite before v10.11.2, and of our releases up to 0.5.0, which
+        // is that of sqlite3.
+        let mut forms = Vec::from_iter((!INCOMPLETE.contains(&&name[..2])).then_some("rqlite-dump.sql"));
+        if case.with_extension("rqlite-10.3-dump.sql").exists() {
+            forms.extend(["rqlite-10.3-dump.sql", "sqlite3-dump.sql"]);
+        }
+        for form in forms {
             assert_eq!(node.post("/db/load", fs::read(path("empty")).unwrap()).text(), r#"{"results":[]}"#);
-            let loaded = node.post("/db/load", fs::read(case.with_extension("rqlite-dump.sql")).unwrap());
-            assert!(loaded.is_success(), "{name}, by rqlite: {}", loaded.text());
+            let loaded = node.post("/db/load", fs::read(case.with_extension(form)).unwrap());
+            assert!(loaded.is_success(), "{name}.{form}: {}", loaded.text());
             get(&node, "/db/backup?fmt=delete", "restored");
-            assert_eq!(Content::of(&path("restored")), original, "{name}, by rqlite");
+            assert_eq!(Content::of(&path("restored")), original, "{name}.{form}");
         }
 
         let _ = fs::remove_file(path("stock"));

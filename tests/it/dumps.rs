@@ -137,6 +137,33 @@ fn odd_schemas_come_back() {
     setup.comes_back(counted("a") + "DROP TABLE a; INSERT INTO sqlite_sequence VALUES('later', 1000);", "", counters);
 }
 
+#[test]
+#[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]
+fn virtual_tables_are_created_by_their_modules() {
+    let setup = Setup::new();
+    let dump = setup.comes_back(
+        "CREATE TABLE z(body); INSERT INTO z VALUES('one'); CREATE VIEW y AS SELECT rowid AS rowid, body FROM z;
+         CREATE VIRTUAL TABLE a USING fts4(content=z); INSERT INTO a(a) VALUES('rebuild');
+         CREATE VIRTUAL TABLE b USING fts4(content=y); INSERT INTO b(b) VALUES('rebuild');
+         CREATE VIRTUAL TABLE c USING fts3(body); INSERT INTO c VALUES('one'); INSERT INTO c(c) VALUES('automerge=2');
+         CREATE TABLE d_content(body); INSERT INTO d_content VALUES('one');
+         CREATE VIRTUAL TABLE d USING fts5(body, content=d_content); INSERT INTO d(d) VALUES('rebuild');",
+        "",
+        "SELECT * FROM a, b, c, d WHERE a MATCH 'one' AND b MATCH 'one' AND c MATCH 'one' AND d MATCH 'one';
+         SELECT * FROM c_stat;",
+    );
+    assert!(!dump.contains("writable_schema"), "{dump}");
+
+    let dump = setup.comes_back(
+        ".dbconfig defensive off
+         CREATE VIRTUAL TABLE a USING fts5(body); INSERT INTO a VALUES('one'); PRAGMA writable_schema=ON;
+         INSERT INTO sqlite_schema VALUES('table', 'm', 'm', 0, 'CREATE VIRTUAL TABLE m USING missing(x)');",
+        "",
+        "SELECT * FROM a('one'); SELECT sql FROM sqlite_schema WHERE name = 'm';",
+    );
+    assert!(dump.contains("\nCREATE VIRTUAL TABLE a ") && !dump.contains("\nCREATE VIRTUAL TABLE m "), "{dump}");
+}
+
 /// SQLite's own conversions between real numbers and text have to be exact for this.
 #[test]
 #[cfg_attr(not(has_programs), ignore = "needs sqlite3: `cargo xtask test` runs it")]

@@ -20,8 +20,8 @@ use crate::system_sqlite::{self, exactly};
 /// The errors with which a generated write may fail.
 const CONSTRAINTS: [&str; 2] = ["constraint failed", "datatype mismatch"];
 
-/// Speeds up scripts with many transactions. It isn't put before a dump, because `sqlite3` allows `writable_schema`
-/// only if it recognises a dump by its first two statements.
+/// Speeds up scripts with many transactions. It isn't put before a dump, because `sqlite3` allows writes to
+/// shadow tables only if it recognises a dump by its first two statements.
 const NO_SYNC: &str = "PRAGMA synchronous=OFF;\n";
 
 fn seeds() -> Range<u64> {

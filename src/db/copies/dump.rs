@@ -4,22 +4,22 @@
 //! Elsewhere it differs as little as possible. Each row is written as soon as it is read, from a file that doesn't
 //! change. The same file always results in the same dump.
 //!
-//! Source: rqlite `db/db.go` `Dump`; v10, df4edc42; `docs/reference/backup-and-restore.md`. Virtual tables: `.dump` of
-//! the sqlite3 shell.
+//! Source: rqlite `db/db.go` `Dump`; v10, df4edc42; `docs/reference/backup-and-restore.md`.
 
 mod counters;
 mod literal;
 mod rows;
 mod schema;
 mod selection;
+mod virtual_tables;
 
 use std::collections::VecDeque;
 
 use self::counters::Counters;
-use self::literal::write_text;
 pub use self::literal::write_value;
 use self::rows::{Rows, Table};
 use self::schema::{Kind, Object};
+use self::virtual_tables::VirtualTables;
 use crate::SqlError;
 use crate::binding::connection::Connection;
 use crate::reads::query::Progress;
@@ -99,20 +99,23 @@ fn plan(connection: &Connection, named: &[String], encoding: TextEncoding) -> Re
         objects = selection::select(connection, objects, named)?;
     }
 
-    let writes_schema = objects.iter().any(|object| matches!(object.kind, Kind::Virtual | Kind::Reserved));
+    let virtual_tables = VirtualTables::read(connection, &objects)?;
+    let writes_schema = virtual_tables.writes_schema() || objects.iter().any(|object| object.kind == Kind::Reserved);
     if writes_schema {
         steps.push(DumpPart::text("PRAGMA writable_schema=ON;\n"));
     }
-    let (others, mut tables): (Vec<_>, Vec<_>) =
-        objects.into_iter().partition(|object| matches!(object.kind, Kind::View | Kind::IndexOrTrigger));
-    tables.sort_by(|one, other| one.name.cmp(&other.name));
+    // A virtual table that comes late may need views, so these then go between the tables.
+    let has_late = objects.iter().any(|object| virtual_tables.is_late(object));
+    let is_other = |object: &Object| object.kind == Kind::IndexOrTrigger || (object.kind == Kind::View && !has_late);
+    let (others, mut tables): (Vec<_>, Vec<_>) = objects.into_iter().partition(is_other);
+    tables.sort_by_cached_key(|table| (virtual_tables.is_late(table), table.kind == Kind::View, table.name.clone()));
     let (position, counters) = counters.plan(connection, &tables)?;
     let (before, after) = tables.split_at(position);
-    plan_tables(connection, before, encoding, keeps_rowids, &mut steps)?;
+    plan_tables(connection, before, &virtual_tables, encoding, keeps_rowids, &mut steps)?;
     steps.extend(counters);
-    plan_tables(connection, after, encoding, keeps_rowids, &mut steps)?;
+    plan_tables(connection, after, &virtual_tables, encoding, keeps_rowids, &mut steps)?;
     // These objects keep their original order, because the order of creation decides in which order triggers fire.
-    steps.extend(others.iter().map(|object| DumpPart::Text(object.statement())));
+    steps.extend(others.iter().map(|object| DumpPart::Text(virtual_tables.creation(object))));
     if writes_schema {
         steps.push(DumpPart::text("PRAGMA writable_schema=OFF;\n"));
     }
@@ -123,6 +126,7 @@ fn plan(connection: &Connection, named: &[String], encoding: TextEncoding) -> Re
 fn plan_tables(
     connection: &Connection,
     tables: &[Object],
+    virtual_tables: &VirtualTables,
     encoding: TextEncoding,
     keeps_rowids: bool,
     steps: &mut Vec<DumpPart>,
@@ -135,24 +139,15 @@ fn plan_tables(
                 // This is a trial run. If the table can't be read, the dump fails before its first byte is sent, when
                 // the response can still carry the error.
                 table.rows(connection, encoding)?;
-                steps.extend([DumpPart::Text(object.statement()), DumpPart::Rows(table)]);
+                steps.extend([DumpPart::Text(virtual_tables.creation(object)), DumpPart::Rows(table)]);
             }
-            // The virtual table is inserted directly into the schema. CREATE VIRTUAL TABLE would also create and fill
-            // its shadow tables, but the dump already contains these as ordinary tables.
-            Kind::Virtual => {
-                let mut text = b"INSERT INTO sqlite_schema(type,name,tbl_name,rootpage,sql)VALUES('table',".to_vec();
-                for (value, end) in [(&object.name, ","), (&object.name, ",0,"), (&object.sql, ");\n")] {
-                    write_text(value, &mut text);
-                    text.extend(end.bytes());
-                }
-                steps.push(DumpPart::Text(text));
-            }
+            Kind::Virtual | Kind::View => steps.push(DumpPart::Text(virtual_tables.creation(object))),
             // Quirk: there are two semicolons, as in rqlite's dump.
             Kind::Statistics => steps.extend([
                 DumpPart::text("ANALYZE \"sqlite_master\";;\n"),
                 DumpPart::Rows(Table::read(connection, &object.name)?.without_rowids()),
             ]),
-            Kind::Sequence | Kind::View | Kind::IndexOrTrigger => {}
+            Kind::Sequence | Kind::IndexOrTrigger => {}
         }
     }
     Ok(())

@@ -2,7 +2,8 @@
 //!
 //! This module wraps the whole text in one transaction. The text's own outermost BEGIN and COMMIT are ignored, an
 //! outermost ROLLBACK makes the load fail, and savepoints work as usual. `PRAGMA writable_schema` is allowed only here,
-//! because dumps of virtual tables need it. If the text uses that pragma, the database is checked before the commit.
+//! because dumps of virtual tables need it to write to shadow tables. If the text uses that pragma, the database is
+//! checked before the commit.
 //!
 //! The pragmas at the beginning of a text run inside the transaction too. If they ran outside, a failed load would
 //! leave its `user_version` behind. `defer_foreign_keys` would also be reset whenever SQLite reads the schema, and when

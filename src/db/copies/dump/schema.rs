@@ -94,3 +94,8 @@ pub(crate) fn bytes(value: &Value) -> &[u8] {
         _ => &[],
     }
 }
+
+/// Returns a name in the form in which it is compared. As in SQLite, the case of ASCII letters doesn't matter.
+pub(crate) fn key(name: &[u8]) -> String {
+    String::from_utf8_lossy(name).to_ascii_lowercase()
+}

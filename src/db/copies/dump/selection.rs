@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use rusqlite::shadows::owner;
 
-use super::schema::{Kind, Object};
+use super::schema::{Kind, Object, key};
 use crate::SqlError;
 use crate::binding::connection::Connection;
 use rqlite_base::sql::{VirtualTable, words};
@@ -47,10 +47,6 @@ pub(crate) fn select(connection: &Connection, objects: Vec<Object>, named: &[Str
     }
     selected.append(&mut followed);
     Ok(objects.into_iter().filter(|object| selected.contains(&key(&object.table))).collect())
-}
-
-fn key(name: &[u8]) -> String {
-    String::from_utf8_lossy(name).to_ascii_lowercase()
 }
 
 /// Returns the words of a query that are in a position where a table name can be. Some of them may be columns instead.
