@@ -10,8 +10,7 @@ use harness::node::{Node, get};
 const SCHEMATHESIS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/python/bin/schemathesis");
 
 /// The errors with a status of 500 or more that this node is expected to return, because rqlite returns them too.
-const EXPECTED: [&str; 6] = [
-    "500 invalid backup format",
+const EXPECTED: [&str; 5] = [
     "500 need at least one voter in configuration: {[]}",
     "500 stepdown: cannot find peer",
     "500 stepdown: cannot step down to the current Leader",

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::stream;
-use hyper::Version;
 use hyper::header::{CONTENT_LENGTH, HeaderName, HeaderValue};
+use hyper::{StatusCode, Version};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::api::{Body, Call, Failure, Params, Response};
@@ -76,7 +76,7 @@ pub(crate) async fn present(call: Call, Params(wanted): Params<Wanted>) -> Resul
     let Wanted { compress, noleader, forwarding, .. } = wanted;
     let format = format(&wanted)?;
     if !noleader && let Some(response) = proxy::forward_read(&call, forwarding, Bytes::new(), &|| true).await? {
-        return Ok(relay(response));
+        return Ok(relay(&call, response));
     }
     let transfer = call.transfer_permit()?;
     let options = Options { format, compress, noleader, timeout: forwarding.timeout.or_default() };
@@ -101,7 +101,7 @@ pub(crate) async fn past(call: Call, Params(Past { at, wanted }): Params<Past>) 
         && time_travel::needs_leader(&call, &point)
         && let Some(response) = proxy::forward_patiently(&call, wanted.forwarding, Bytes::new()).await?
     {
-        return Ok(relay(response));
+        return Ok(relay(&call, response));
     }
     let copy = time_travel::database_at(&call, point, wanted.forwarding.timeout).await?;
     let name = HeaderValue::try_from(copy.point.name()).map_err(|error| Failure::Internal(cause(error)))?;
@@ -138,7 +138,7 @@ fn format(wanted: &Wanted) -> Result<Format, Failure> {
             Err(Failure::invalid("tables needs fmt=sql, because a database file always has all tables"))
         }
         Fmt::Binary if wanted.vacuum => Ok(Format::Vacuumed),
-        _ if wanted.vacuum => Err(Failure::InvalidBackupFormat),
+        _ if wanted.vacuum => Err(Failure::invalid("invalid backup format")),
         Fmt::Binary => Ok(Format::Binary),
         Fmt::Delete => Ok(Format::Delete),
         Fmt::Sql => Ok(Format::Sql { tables }),
@@ -151,7 +151,13 @@ fn names(list: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Relays the leader's response. The leader knows the client's HTTP version, and sends a length where one is needed.
-fn relay(response: Response) -> Response {
+fn relay(call: &Call, response: Response) -> Response {
+    if response.status() == StatusCode::UNAUTHORIZED
+        && let Some(leader) = call.store().ok().and_then(|store| store.leader())
+    {
+        let text = format!("backup not authorized on remote node at {}", leader.node.raft_addr);
+        return response::plain(StatusCode::UNAUTHORIZED, &text);
+    }
     let length = response.headers().get(CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse().ok());
     with_length(response, length)
 }
