@@ -171,13 +171,15 @@ fn the_leader_checks_forwarded_requests_again() {
         ("POST", "/db/execute", r#"["SELECT 1"]"#, "Execute"),
         ("GET", "/db/query?q=SELECT+1", "", "query"),
         ("POST", "/db/request", r#"["SELECT 1"]"#, "Request"),
-        ("GET", "/db/backup", "", "backup"),
         ("POST", "/db/load", "SELECT 1", "load"),
         ("DELETE", "/remove", r#"{"id": "9"}"#, "remove node"),
         ("POST", "/leader?wait", "", "stepdown"),
     ] {
         assert_eq!(ask(method, path, body), (401, format!("remote {operation} not authorized\n")), "{path}");
     }
+
+    let (status, text) = ask("GET", "/db/backup", "");
+    assert!(status == 401 && text.starts_with("backup not authorized on remote node at "), "{status} {text}");
 
     // A queued write that the leader refuses is retried, so it isn't lost while an operator updates the nodes' `-auth`
     // files one after the other.

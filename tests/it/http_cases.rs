@@ -11,37 +11,18 @@ use ureq::http::Response;
 /// Cases that we answer differently on purpose, and how. Most are marked `free` in the file, because no client
 /// relies on what rqlite answers.
 const DIFFERENT: &[(&str, &str)] = &[
-    ("pragma-disallowed-hidden-by-comment-passes-check", "a pragma is refused in any spelling"),
-    ("exec-placeholder-with-no-params-at-all-binds-null", "missing arguments are an error"),
-    ("request-too-few-params", "missing arguments are an error"),
-    ("returning-execute-newline-not-detected", "RETURNING is known from the prepared statement"),
-    // This one isn't `free` in the file. `noparse` switches off rqlite's rewriting of SQL, which we don't have.
-    ("returning-execute-noparse", "RETURNING is known from the prepared statement"),
+    ("pragma-disallowed-behind-a-comment", "the refusal is also the only result"),
     ("load-sql-error-no-transaction-keeps-earlier", "a load that fails keeps nothing"),
     ("load-empty-body", "a client that has followed a redirect may have dropped the body"),
-    ("exec-rewrite-multi-statement-drops-tail", "nothing is rewritten, so no tail is dropped"),
-    ("query-strong-rewritten-text-changes-column-name", "nothing is rewritten, so column names stay"),
-    ("exec-rewrite-turns-current-timestamp-into-text", "CURRENT_TIMESTAMP is the entry's time"),
-    ("exec-returning-in-multi-statement-forces-query-only-last-runs", "every statement of a string runs"),
-    ("exec-returning-in-multi-statement-state", "every statement of a string runs"),
     ("exec-attach-and-detach", "ATTACH and DETACH are refused"),
     ("query-math-functions-build-option", "math functions are there"),
-    ("quirk-create-table-default-now-is-frozen", "a DEFAULT keeps its text"),
-    ("quirk-rewrite-drops-strict", "STRICT is kept"),
-    ("quirk-trigger-random-frozen", "a trigger keeps its text"),
-    ("quirk-update-returning-lost-when-rewritten", "RETURNING is kept"),
-    ("quirk-rewrite-panic-on-like-escape", "ESCAPE works"),
     ("exec-explicit-begin-commit-two-requests", "a transaction ends with its request"),
     ("db-timeout-query-transaction-top-level-error", "the statement that ran out of time says so"),
-    ("request-transaction-prepare-error-does-not-abort", "a transaction is all or nothing"),
-    ("request-transaction-prepare-error-commits-state", "a transaction is all or nothing"),
     ("queue-invalid-json-accepted", "JSON that isn't valid is refused"),
     ("cluster-follower-invalid-utf8-text-forwarded", "a forwarded answer is the one that the leader gives"),
-    ("exec-trailing-comment-resets-counters", "a comment is no statement"),
     ("query-trailing-comment-loses-rows", "a comment is no statement"),
     ("query-multi-statement-write-then-select-silently-skips-write", "a write in a read is refused"),
     ("queue-transaction-param-ignored", "a transaction is all or nothing"),
-    ("types-datetime-integer-year-out-of-range-errors", AS_STORED),
     // These aren't `free`, but what rqlite answers is a wrong result.
     ("types-boolean-rendering", AS_STORED),
     ("types-datetime-text-forms", AS_STORED),
@@ -50,31 +31,15 @@ const DIFFERENT: &[(&str, &str)] = &[
     ("flag-param-case-sensitive", "a mistyped parameter is refused"),
     ("query-level-bogus-single-node", "an unknown level is refused"),
     ("queue-sql-error-not-reported", "a client that waits gets its error"),
-    // Nothing is rewritten.
-    ("sql-get", UNCHANGED),
-    ("sql-post-plain", UNCHANGED),
-    ("sql-post-parse-error", UNCHANGED),
-    ("sql-order-by-random-untouched", UNCHANGED),
-    ("sql-now-in-other-position-untouched", UNCHANGED),
-    ("sql-current-timestamp-untouched", UNCHANGED),
-    ("sql-randomblob-nonliteral-untouched", UNCHANGED),
-    ("sql-quoting-normalised", UNCHANGED),
-    ("sql-multi-statement-only-first", UNCHANGED),
-    ("sql-bind-params-preserved", UNCHANGED),
-    ("sql-random-in-order-by-and-select", UNCHANGED),
-    ("quirk-sql-analyze-panic", UNCHANGED),
-    ("sql-update-delete-returning-dropped-in-text", UNCHANGED),
-    ("sql-various-canonical-forms", UNCHANGED),
 ];
 
 const AS_STORED: &str = "a value that doesn't fit its declared type comes back as it is stored";
-const UNCHANGED: &str = "/db/sql: nothing is rewritten, so it shows the text as it came, or SQLite's error";
 
 #[test]
 fn answers_are_those_of_rqlite() {
     let node = Node::started(&[]);
     let same = replay("single", Asked { leader: &node, follower: None });
-    assert!(same >= 268, "only {same} exchanges were compared");
+    assert!(same >= 290, "only {same} exchanges were compared");
 }
 
 #[test]
