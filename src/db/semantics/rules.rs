@@ -102,7 +102,8 @@ pub struct Rules {
     pub charges_functions: bool,
     /// Whether a page that has listed free pages is filled with zeros when it is reused.
     pub clears_reused_trunks: bool,
-    /// Whether a queued statement that its entry calls atomic changes nothing if it fails. If false, it runs like any other.
+    /// Whether a queued statement that its entry calls atomic changes nothing if it fails. If false, it runs like any
+    /// other.
     pub has_atomic_statements: bool,
 }
 

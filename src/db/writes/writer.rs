@@ -93,8 +93,8 @@ pub(crate) struct Erasure {
 pub(crate) struct Shared {
     pub(crate) scope: Scope,
     pub(crate) is_open: bool,
-    /// The writer's `last_insert_id` and the length of its `passed_over` list, from before the transaction. Both are restored
-    /// if the transaction is undone.
+    /// The writer's `last_insert_id` and the length of its `passed_over` list, from before the transaction. Both are
+    /// restored if the transaction is undone.
     pub(crate) before: (i64, usize),
     /// `None`: has to be determined again, because the virtual tables or the auto-vacuum mode may have changed.
     pub(crate) database: Option<DatabaseKind>,
