@@ -16,8 +16,6 @@ export interface Result {
   rows_affected?: number;
   time?: number;
   error?: string;
-  /** Whether dates or booleans may differ from the stored values, because an older node has answered. */
-  isConverted?: boolean;
   /** The index of the log entry for the request that contained this statement. */
   index?: number;
 }
@@ -37,8 +35,7 @@ export interface Node {
 /** The parts of `/status` that the console knows. */
 export interface Status {
   auto_backups?: {
-    /** Older nodes omit this field. */
-    age_of_unsaved_writes?: string;
+    age_of_unsaved_writes: string;
     history?: { complete_at: string; last_error: string; proved_up_to: string };
     last_error: string;
     last_upload_age: string;
@@ -49,14 +46,14 @@ export interface Status {
     upload_destination: string;
     upload_interval: string;
   };
-  /** `version` is the version of rqlite's API. Older nodes omit `release`. */
-  build: { release?: string; version: string };
+  /** `version` is the version of rqlite's API. */
+  build: { release: string; version: string };
   node: { start_time: string; uptime: string };
   store: {
-    /** The result of checking that all nodes have the same data. Older nodes omit this field. */
-    attestation?: { different: string[]; equal_at: string; equal_index: number; inspected_at: string };
-    /** How the node's flags differ from the cluster's flags. Older nodes omit this field. */
-    differences?: string[];
+    /** The result of checking that all nodes have the same data. */
+    attestation: { different: string[]; equal_at: string; equal_index: number; inspected_at: string };
+    /** How the node's flags differ from the cluster's flags. */
+    differences: string[];
     dir: string;
     dir_size: number;
     followers: Record<string, { entries_behind: number; last_contact: string }>;
@@ -123,9 +120,6 @@ export function getCurrent<T>(path: string, seconds = 8): Promise<T> {
   return get<T>(path, { signal: AbortSignal.timeout(seconds * 1000) });
 }
 
-/** The column types whose values older nodes convert, instead of returning them as stored. */
-const CONVERTED_TYPES = /^(boolean|date|datetime|timestamp)$/;
-
 /** Runs SQL statements, and returns a result for each. `options` is a query string. */
 export function run(statements: string[], options = '', signal?: AbortSignal): Promise<Result[]> {
   // Pure reads go to `/db/query`, because some users only have the permission to read.
@@ -152,17 +146,14 @@ async function post(
   const body = JSON.stringify(statements);
   const headers = { 'Content-Type': 'application/json' };
   const response = await send(`${path}?timings&stored&${options}`, { method: 'POST', headers, body, signal }, onProgress);
-  const { results, error, stored, raft_index: index } = parse(await read(response)) as Results;
+  const { results, error, raft_index: index } = parse(await read(response)) as Results;
   if (error) throw new Error(error);
-  const isConverted = ({ types = [] }: Result) => !stored && types.some((type) => CONVERTED_TYPES.test(type));
-  return results.map((result) => ({ ...result, index, isConverted: isConverted(result) }));
+  return results.map((result) => ({ ...result, index }));
 }
 
 interface Results {
   results: Result[];
   error?: string;
-  /** Whether the values are as stored. Older nodes ignore the parameter `stored`. */
-  stored?: true;
   raft_index?: number;
 }
 

@@ -83,7 +83,7 @@ async function fetchHealth(statusPath: string): Promise<Health> {
   try {
     const { ready, problems } = (await getCurrent<{ ready?: unknown; problems?: unknown } | null>(`${statusPath}&key=health`)) ?? {};
     if (typeof ready === 'boolean' && Array.isArray(problems)) return { ready, problems };
-    return { unknown: "its version doesn't report it" };
+    return { unknown: "it doesn't report it" };
   } catch (error) {
     return { unknown: (error as Error).message.replace(/\.$/, '') };
   }

@@ -18,7 +18,7 @@ interface Props {
 
 /** Shows what a statement has returned. */
 export function ResultView({ statement, result, hasCompany }: Props) {
-  const { columns, types, values = [], error, time, rows_affected, last_insert_id, isConverted, index } = result;
+  const { columns, types, values = [], error, time, rows_affected, last_insert_id, index } = result;
   const took = time === undefined ? '' : `, ${(time * 1000).toLocaleString('en', { maximumSignificantDigits: 3 })} ms`;
   const isPlan = /^EXPLAIN\s+QUERY\s+PLAN\b/i.test(statement);
   // For any other statement, SQLite reports the row count and rowid of the last statement that changed rows.
@@ -72,7 +72,6 @@ export function ResultView({ statement, result, hasCompany }: Props) {
       ) : (
         <Table columns={columns} notes={types} rows={values} />
       )}
-      {isConverted && <Converted />}
     </section>
   );
 }
@@ -84,11 +83,6 @@ function Escaped({ count }: { count: number }) {
       {plural(count, 'cell')} escaped with an apostrophe, so that a spreadsheet runs no formula. Raw CSV writes cells exactly.
     </Notice>
   );
-}
-
-/** Warns that the displayed values may differ from the stored values. */
-function Converted() {
-  return <Notice tone="warning">Dates and booleans may differ from what is stored: the node that answered runs an older version.</Notice>;
 }
 
 /** Shows the steps of a query plan as a tree. Each step has an id, the id of its parent step, and a description. */

@@ -16,7 +16,7 @@ export function StatusSummary({ status: { build, node, store = {}, auto_backups:
   const entry = (index: number) => index.toLocaleString('en');
   const facts: Record<string, string | undefined> = {
     Node: store.node_id,
-    Version: build && `${build.release ?? 'unknown'}, with the API of rqlite ${build.version}`,
+    Version: build && `${build.release}, with the API of rqlite ${build.version}`,
     Role: raft && (raft.voter ? raft.state : 'Read replica'),
     Leader: raft && (leader?.node_id ? `${leader.node_id}, in term ${raft.term}` : 'none'),
     Uptime: node && `${duration(node.uptime)}, since ${local(node.start_time)}`,
