@@ -63,8 +63,8 @@ const BANDWIDTH_UNITS: [(&str, f64); 10] = [
 pub(super) const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// The fields of `sub` for the kinds of object stores that rqlite supports. As in rqlite, fields that belong to another
-/// kind are ignored, because a file may still have them after its `type` was changed. Fields that rqlite doesn't have
-/// are rejected instead, so that a setting for encryption is never silently ignored.
+/// kind are ignored, because a file may still have them after its `type` was changed. Other fields are rejected
+/// instead, so that a setting for encryption is never silently ignored.
 const SUB_FIELDS: [&str; 11] = [
     "access_key_id",
     "bucket",
@@ -78,6 +78,14 @@ const SUB_FIELDS: [&str; 11] = [
     "region",
     "secret_access_key",
 ];
+
+/// An unset environment variable expands to an empty string, which must not silently turn off one of these fields of
+/// `sub`.
+const NEVER_EMPTY: [&str; 5] =
+    ["server_side_encryption", "sse_kms_key_id", "kms_key_id", "kms_key_name", "storage_class"];
+
+/// The files that this server or rqlite writes beside the backups in a directory.
+const RESERVED_NAMES: [&str; 3] = ["METADATA.json", "METADATA.json.tmp", ".touch"];
 
 /// What rqlite's error messages call the two files.
 pub(crate) const BACKUP_FILE: &str = "auto-backup file";
@@ -388,15 +396,11 @@ fn location(kind: &str, sub: Value) -> Result<Location, Cause> {
     {
         return Err(format!("{key} is missing: with the type {kind:?}, write {key:?} instead of {other:?}").into());
     }
+    if let Some(key) = NEVER_EMPTY.iter().find(|key| sub[key] == "") {
+        return Err(format!("{key} is empty; give it a value, or leave it out").into());
+    }
     match kind {
         "s3" => {
-            // An unset environment variable expands to an empty string, which must not silently turn off one of these
-            // settings.
-            if let Some(key) =
-                ["server_side_encryption", "kms_key_id", "storage_class"].iter().find(|key| sub[key] == "")
-            {
-                return Err(format!("{key} is empty; give it a value, or leave it out").into());
-            }
             let mut settings: s3::Settings = decode_ignoring(sub, &SUB_FIELDS)?;
             if !settings.endpoint.is_empty() {
                 settings.endpoint = with_scheme(settings.endpoint.reveal())?.into();
@@ -417,6 +421,7 @@ fn location(kind: &str, sub: Value) -> Result<Location, Cause> {
             if settings.bucket.is_empty() || settings.name.is_empty() {
                 return Err(missing(if settings.bucket.is_empty() { "bucket" } else { "name" }));
             }
+            settings.check()?;
             Ok(Location::Gcs(settings))
         }
         "file" => {
@@ -429,6 +434,9 @@ fn location(kind: &str, sub: Value) -> Result<Location, Cause> {
                     "invalid file parameter: {name} (must be a simple filename without path separators)"
                 )
                 .into());
+            }
+            if RESERVED_NAMES.contains(&name.as_str()) {
+                return Err(format!("invalid file parameter: {name} is reserved; choose another name").into());
             }
             Ok(Location::Folder { directory: dir.into(), name })
         }

@@ -48,9 +48,23 @@ pub struct Settings {
     pub name: String,
     /// File with the key of a service account. If empty, the machine's own credentials are used.
     pub credentials_path: PathBuf,
+    /// The key of Cloud KMS that encrypts new objects. If empty, the bucket's default applies.
+    pub kms_key_name: String,
     /// The `timeout` in the configuration file, if the object store is opened for a restore.
     #[serde(skip)]
     pub restore_timeout: Option<Duration>,
+}
+
+impl Settings {
+    /// Checks the settings for new objects. The error doesn't repeat a value, which may be a secret in the wrong place.
+    pub fn check(&self) -> Result<(), String> {
+        let parts: Vec<&str> = self.kms_key_name.split('/').collect();
+        let is_key = matches!(parts[..], ["projects", _, "locations", _, "keyRings", _, "cryptoKeys", _]);
+        if self.kms_key_name.is_empty() || is_key && !parts.contains(&"") {
+            return Ok(());
+        }
+        Err("invalid kms_key_name: use projects/PROJECT/locations/LOCATION/keyRings/RING/cryptoKeys/KEY".into())
+    }
 }
 
 #[derive(Clone)]
@@ -59,6 +73,7 @@ pub struct Gcs {
     credentials: GcpCredentialProvider,
     endpoint: String,
     bucket: String,
+    kms_key_name: String,
 }
 
 #[derive(Deserialize)]
@@ -102,6 +117,7 @@ impl Gcs {
             credentials,
             endpoint,
             bucket: settings.bucket.clone(),
+            kms_key_name: settings.kms_key_name.clone(),
         })
     }
 

@@ -40,6 +40,7 @@ use rqlite_base::world::UnixTime;
 /// The values of `server_side_encryption`.
 const SSE_S3: &str = "AES256";
 const SSE_KMS: &str = "aws:kms";
+const DSSE_KMS: &str = "aws:kms:dsse";
 
 /// The `sub` section of a configuration file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -55,9 +56,12 @@ pub struct Settings {
     /// The object's name.
     pub path: String,
     pub force_path_style: bool,
-    /// `AES256` or `aws:kms`. If empty, the bucket's default applies. Not in rqlite, like the next two.
+    /// `AES256`, `aws:kms` or `aws:kms:dsse`. If empty, the bucket's default applies.
     pub server_side_encryption: String,
+    /// The alias is rqlite's name.
+    #[serde(alias = "sse_kms_key_id")]
     pub kms_key_id: String,
+    /// Not in rqlite.
     pub storage_class: String,
     /// The `timeout` in the configuration file, if the object store is opened for a restore.
     #[serde(skip)]
@@ -72,11 +76,13 @@ impl Settings {
         if Path::parse(&self.path).is_err() {
             return Err("invalid path: it has `//`, a part `.` or `..`, or a control character".into());
         }
-        if !["", SSE_S3, SSE_KMS].contains(&encryption.as_str()) {
-            return Err(format!("invalid server_side_encryption: use \"{SSE_S3}\" or \"{SSE_KMS}\""));
+        if !["", SSE_S3, SSE_KMS, DSSE_KMS].contains(&encryption.as_str()) {
+            return Err(format!("invalid server_side_encryption: use \"{SSE_S3}\", \"{SSE_KMS}\" or \"{DSSE_KMS}\""));
         }
-        if !kms_key_id.is_empty() && encryption != SSE_KMS {
-            return Err(format!("kms_key_id needs \"server_side_encryption\": \"{SSE_KMS}\""));
+        if !kms_key_id.is_empty() && ![SSE_KMS, DSSE_KMS].contains(&encryption.as_str()) {
+            return Err(format!(
+                "kms_key_id needs \"server_side_encryption\": \"{SSE_KMS}\" or \"{DSSE_KMS}\", and so does sse_kms_key_id"
+            ));
         }
         if !kms_key_id.bytes().all(|byte| byte.is_ascii_graphic()) {
             return Err("invalid kms_key_id: use the id, the alias or the ARN of a key".into());

@@ -31,7 +31,9 @@ fn the_reference_lists_exactly_the_keys_that_are_accepted() {
     assert_eq!(keys(&["Settings for backups", "Settings for restores"]), file.into_iter().chain(history).collect());
     let of_s3 = fields("", format!("{:#?}", s3::Settings::default()));
     let of_azure = fields("", format!("{:#?}", azure::Settings::default()));
-    let all = of_s3.into_iter().chain(of_azure).chain(SUB_FIELDS.map(String::from));
+    let of_gcs = fields("", format!("{:#?}", gcs::Settings::default()));
+    let others = SUB_FIELDS.into_iter().chain(NEVER_EMPTY).map(String::from);
+    let all = of_s3.into_iter().chain(of_azure).chain(of_gcs).chain(others);
     assert_eq!(keys(&["Stores"]), all.filter(|key| key != "restore_timeout").collect());
 }
 
@@ -148,6 +150,10 @@ fn a_setting_that_cannot_work_is_refused_by_its_name() {
         ("s3", s3, r#""storage_class":"DEEP_ARCHIVE""#, "invalid storage_class"),
         ("s3", s3, r#""storage_class":"glacier""#, "invalid storage_class"),
         ("gcs", r#""bucket":"b","name":"n""#, r#""kms_key_id":"k""#, r#"unknown field "kms_key_id""#),
+        ("s3", s3, r#""server_side_encryption":"AES256","sse_kms_key_id":"k""#, "kms_key_id needs"),
+        ("gcs", r#""bucket":"b","name":"n""#, r#""kms_key_name":"k""#, "invalid kms_key_name"),
+        ("gcs", r#""bucket":"b","name":"n""#, r#""kms_key_name":"""#, "kms_key_name is empty"),
+        ("file", r#""dir":"/d""#, r#""name":"METADATA.json""#, "invalid file parameter: METADATA.json is reserved"),
         ("azure", azure, r#""storage_class":"Cool""#, r#"unknown field "storage_class""#),
         ("azure", azure, r#""account_key":"k","sas_token":"t""#, "account_key and sas_token"),
         ("azure", azure, r#""endpoint":"a.example.com?sig=1""#, "endpoint must not"),
@@ -157,6 +163,14 @@ fn a_setting_that_cannot_work_is_refused_by_its_name() {
         let error = parse_backup(&format!(r#"{{"type":"{kind}","history":{{}},"sub":{{{required},{more}}}}}"#));
         assert!(error.as_ref().is_err_and(|error| error.to_string().starts_with(key)), "{more}: {error:?}");
     }
+}
+
+#[test]
+fn the_settings_of_rqlite_10_11_are_taken() {
+    let sub = r#"{"bucket":"b","path":"p","server_side_encryption":"aws:kms:dsse","sse_kms_key_id":"alias/k"}"#;
+    let backup = parse_backup(&format!(r#"{{"type":"s3","interval":1000000000.0,"sub":{sub}}}"#)).unwrap();
+    assert_eq!(backup.interval, Duration::from_secs(1));
+    assert!(matches!(backup.location, Location::S3(settings) if settings.kms_key_id == "alias/k"));
 }
 
 #[test]

@@ -172,7 +172,11 @@ pub fn duration(value: &Value) -> Result<Option<Duration>, ConfigError> {
     match value {
         Value::Null => Ok(None),
         Value::String(text) => Ok(Some(duration::Duration::parse(text)?.to_std())),
-        Value::Number(nanos) => Ok(Some(Duration::from_nanos(nanos.as_u64().unwrap_or(0)))),
+        Value::Number(nanos) => {
+            // A fraction is dropped, and a negative number becomes 0.
+            let whole = nanos.as_u64().unwrap_or_else(|| nanos.as_f64().unwrap_or_default() as u64);
+            Ok(Some(Duration::from_nanos(whole)))
+        }
         _ => Err(ConfigError::NotDuration),
     }
 }

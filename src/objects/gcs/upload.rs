@@ -25,7 +25,7 @@ const INCOMPLETE: StatusCode = StatusCode::PERMANENT_REDIRECT;
 
 pub(super) struct ObjectUpload {
     gcs: Gcs,
-    /// The URL that begins the upload, with the object's name and the condition.
+    /// The URL that begins the upload, with the object's name, the condition and the key.
     url: String,
     /// The object's metadata, as JSON.
     about: String,
@@ -45,7 +45,12 @@ impl ObjectUpload {
             Condition::Absent => "&ifGenerationMatch=0".into(),
             Condition::Matches(version) => format!("&ifGenerationMatch={version}"),
         };
-        let url = format!("{}/upload/storage/v1/b/{}/o?name={}{condition}", gcs.endpoint, gcs.bucket, encoded(name));
+        let key = match gcs.kms_key_name.as_str() {
+            "" => String::new(),
+            key => format!("&kmsKeyName={}", encoded(key)),
+        };
+        let url =
+            format!("{}/upload/storage/v1/b/{}/o?name={}{condition}{key}", gcs.endpoint, gcs.bucket, encoded(name));
         let about = json!({"name": name, "metadata": labels, "contentType": "application/octet-stream"}).to_string();
         Self { gcs, url, about, session: None, sent: 0, buffered: BytesMut::new(), transfer: None }
     }
