@@ -124,7 +124,10 @@ fn collect(disk: &dyn Disk, path: &Path, receive: &mut Receiver<'_>) -> io::Resu
             for entry in tar::Archive::new(GzDecoder::new(file)).entries()? {
                 let mut entry = entry?;
                 let name = entry.path()?.to_string_lossy().into_owned();
-                receive(flat(&name, "tar.gz file")?, &mut entry)?;
+                // `tar -C DIRECTORY .` begins with an entry for the directory itself.
+                if !matches!(name.as_str(), "." | "./") {
+                    receive(flat(&name, "tar.gz file")?, &mut entry)?;
+                }
             }
         }
         _ => {

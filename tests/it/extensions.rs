@@ -46,8 +46,9 @@ fn extensions_are_loaded_on_every_connection() {
     fs::create_dir(build.path().join("directory")).unwrap();
     fs::copy(build.path().join("twice.so"), build.path().join("directory/twice.so")).unwrap();
     run("tar", &["czf", "archive.tar.gz", "twice.so"], build.path());
+    run("tar", &["czf", "dot.tar.gz", "-C", "directory", "."], build.path());
     run("python3", &["-m", "zipfile", "-c", "archive.zip", "twice.so"], build.path());
-    for kind in ["twice.so", "directory", "archive.tar.gz", "archive.zip"] {
+    for kind in ["twice.so", "directory", "archive.tar.gz", "dot.tar.gz", "archive.zip"] {
         let directory = tempfile::tempdir().unwrap();
         let path = build.path().join(kind);
         let mut node = Node::new(directory.path(), &["-extensions-path", path.to_str().unwrap()]);
