@@ -4,7 +4,7 @@ use futures::future::{LocalBoxFuture, ready};
 
 use crate::error::Error;
 use crate::files::{backup, export, import, restore};
-use crate::operations::{cluster, promote, sysdump};
+use crate::operations::{cluster, promote, sysdump, web};
 use crate::past::{compare, log, named_points, time_travel, undo};
 use crate::session::Session;
 use crate::set;
@@ -99,12 +99,15 @@ const GROUPS: &[(&str, &[Command])] = &[
         command!(".stepdown", "[NODEID]", "Instruct the leader to stepdown, optionally specifying new Leader node", async cluster::stepdown),
         command!(".remove", "NODEID", "Remove node NODEID from the cluster", async cluster::remove),
         command!(".attest", "", "Compare the whole content of all nodes", async cluster::attest),
-        command!(".promote", "[force]", "Make this standby or cluster production, and set other clusters in its store aside", async promote::promote),
+        command!(".promote", "NODEID", "Make the read replica NODEID a voter; without NODEID, .promote makes a standby production", async promote::promote),
+        command!(".demote", "NODEID", "Make the voter NODEID a read replica", async cluster::demote),
+        command!(".promote", "[force]", "Make this standby or cluster production, and set other clusters in its store aside; .promote NODEID makes a voter", async promote::promote),
         command!(".snapshot", "[TRAILINGLOGS]", "Request a Raft snapshot and log truncation on connected node", async cluster::snapshot),
         command!(".reap", "", "Request a snapshot reap on connected node", async cluster::reap),
         command!(".extensions", "", "Show loaded SQLite extensions", async cluster::extensions),
         command!(".expvar", "[KEY]", "Show expvar (Go runtime) information for connected node", async cluster::expvar),
         command!(".sysdump", "FILE", "Dump system diagnostics to FILE", async sysdump::sysdump),
+        command!(".web", "", "Open the console of the connected node in a browser", web::web),
     ]),
     ("This session", &[
         command!(".consistency", "[none|weak|linearizable|strong]", "Show or set read consistency level", set::consistency),
@@ -118,6 +121,17 @@ const GROUPS: &[(&str, &[Command])] = &[
 
 pub(crate) fn all() -> impl Iterator<Item = &'static Command> + Clone {
     GROUPS.iter().flat_map(|(_, commands)| *commands)
+}
+
+/// Returns the names of all commands. A command with several forms has a row for each, but its name comes once.
+pub(crate) fn names() -> Vec<&'static str> {
+    let mut names = Vec::new();
+    for command in all() {
+        if !names.contains(&command.name) {
+            names.push(command.name);
+        }
+    }
+    names
 }
 
 /// What `.help COMMAND` adds to the command's description.
@@ -196,7 +210,7 @@ pub(crate) fn unknown(word: &str) -> String {
     }
     // sqlite3 accepts a prefix of a command's name. This shell only suggests the command, because a mistyped prefix
     // could remove a node.
-    match likely(word, all().map(|command| command.name)) {
+    match likely(word, names().into_iter()) {
         Some(name) => format!("unknown command {word}; did you mean {name}?"),
         None => format!("unknown command {word}; .help lists all commands"),
     }
@@ -238,9 +252,12 @@ fn parse_first(line: &str) -> Line<'_> {
 fn help(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
     let Some(name) = argument else { return session.print(&help_text(session.screen().map(|(width, _)| width))) };
     let name = format!(".{}", name.trim().trim_start_matches('.').to_lowercase());
-    let command = all().find(|command| command.name == name).ok_or_else(|| Error::Usage(unknown(&name)))?;
-    let mut text = format!("{}\n  {}\n", usage(command), command.help);
-    for (example, meaning) in EXAMPLES.iter().filter(|(example, _)| example.split(' ').next() == Some(command.name)) {
+    let forms = all().filter(|command| command.name == name);
+    let mut text: String = forms.map(|form| format!("{}\n  {}\n", usage(form), form.help)).collect();
+    if text.is_empty() {
+        return Err(Error::Usage(unknown(&name)));
+    }
+    for (example, meaning) in EXAMPLES.iter().filter(|(example, _)| example.split(' ').next() == Some(name.as_str())) {
         text += &format!("\n  {example}\n    {meaning}\n");
     }
     session.print(&text)

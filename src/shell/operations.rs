@@ -3,3 +3,4 @@
 pub(crate) mod cluster;
 pub(crate) mod promote;
 pub(crate) mod sysdump;
+pub(crate) mod web;

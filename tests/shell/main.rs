@@ -114,6 +114,19 @@ fn a_session_that_succeeds_exits_with_0() {
 
 /// Scripts of the kind that people paste or pipe into the shell, with their expected output.
 #[test]
+fn the_role_of_a_node_is_changed_by_its_id() {
+    let node = Node::start();
+    let directory = tempfile::tempdir().unwrap();
+    let ran = run(directory.path(), node.address, &[], ".promote nosuch\n.demote\n.help promote\n");
+    let shown = show(&ran);
+    for text in
+        ["server responded with: 404 Not Found", "the node to demote", ".promote NODEID\n", ".promote [force]\n"]
+    {
+        assert!(shown.contains(text), "{shown}");
+    }
+}
+
+#[test]
 fn scripts() {
     let node = Node::start();
     let directory = tempfile::tempdir().unwrap();

@@ -3,6 +3,7 @@
 //! If a host accepts no connection, the client fails over to the next host and stays there. After any other error it
 //! tries no other host: a write may have happened, so the user has to decide. Bodies are streamed in both directions.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::io;
@@ -243,6 +244,11 @@ impl Client {
         format!("{}://{host}", self.scheme)
     }
 
+    /// Returns the URL of the console on the current host.
+    pub(crate) fn console_url(&self) -> String {
+        format!("{}{}console/", self.url(self.host()), self.prefix)
+    }
+
     /// Returns the current host as `host:port`.
     pub(crate) fn host(&self) -> &str {
         &self.hosts[self.current]
@@ -382,7 +388,7 @@ impl Response {
         Error::Response(format!("{prefix} {status}{separator}{text}"))
     }
 
-    /// Returns the text of an error response.
+    /// Returns the text of an error response. The endpoints for members send it as `{"error":text}`.
     pub(crate) async fn error_text(mut self) -> String {
         let mut text = Vec::new();
         while let Ok(Some(chunk)) = self.chunk().await {
@@ -392,7 +398,10 @@ impl Response {
             }
         }
         text.truncate(ERROR_TEXT_MAX);
-        String::from_utf8_lossy(&text).trim().to_string()
+        match serde_json::from_slice::<BTreeMap<String, String>>(&text) {
+            Ok(fields) if fields.keys().eq(["error"]) => fields.into_values().collect(),
+            _ => String::from_utf8_lossy(&text).trim().to_string(),
+        }
     }
 }
 

@@ -151,6 +151,23 @@ pub(crate) async fn stepdown(session: &mut Session, argument: Option<&str>) -> R
     change_cluster(session, request).await
 }
 
+pub(crate) async fn demote(session: &mut Session, argument: Option<&str>) -> Result<(), Error> {
+    let id = argument.ok_or_else(|| Error::Usage("please specify the ID of the node to demote".into()))?;
+    // A leader that is demoted hands over, and the next one wouldn't know the open transaction.
+    session.refuse_in_transaction(".demote")?;
+    change_role(session, "demote", id.trim()).await
+}
+
+/// Promotes or demotes the node `id`, as `path` says.
+pub(super) async fn change_role(session: &mut Session, path: &str, id: &str) -> Result<(), Error> {
+    let response = session.client.send(Request::post(path).body(id_json(id))).await?;
+    match response.status {
+        StatusCode::OK => Ok(()),
+        StatusCode::UNAUTHORIZED => Err(Error::Unauthorized),
+        _ => Err(response.into_error("server responded with:", ", ").await),
+    }
+}
+
 /// Sends a request whose answer has a body only if it is refused.
 async fn change_cluster(session: &mut Session, request: Request) -> Result<(), Error> {
     match session.client.send(request).await? {

@@ -1,8 +1,9 @@
 //! `.promote`: shows what other clusters in the object store have that this one lacks, and sets them aside. On a standby,
-//! it makes that production.
+//! it makes that production. `.promote NODEID` is rqlite's command, which makes a read replica a voter.
 
 use serde::Deserialize;
 
+use super::cluster::change_role;
 use crate::connection::client::{Request, accepted};
 use crate::error::Error;
 use crate::session::Session;
@@ -34,7 +35,7 @@ pub(crate) async fn promote(session: &mut Session, argument: Option<&str>) -> Re
     let path = match argument.unwrap_or_default().trim() {
         "" => "auto-backup?promote",
         "force" => "auto-backup?promote&force",
-        _ => return Err(Error::Usage("usage: .promote [force]".into())),
+        id => return change_role(session, "promote", id).await,
     };
     session.refuse_in_transaction(".promote")?;
     let Promotion { set_aside: others, standby } = send(session, &format!("{path}&dry_run")).await?;

@@ -66,7 +66,7 @@ impl Completer for Completion {
         let before = &line[..at];
         if before.starts_with('.') {
             let Some((name, argument)) = before.split_once(' ') else {
-                let names = command::all().map(|it| it.name.to_string());
+                let names = command::names().into_iter().map(String::from);
                 return Ok((0, pairs(names.filter(|it| it.starts_with(before)))));
             };
             let takes = |what| command::all().any(|it| it.name == name && it.arguments.contains(what));
