@@ -19,8 +19,8 @@ read_flags() {
             -*)
                 case $flag in
                     # These have no value.
-                    check-takeover | compress-snap-transport | dry-run | fk | h | hash-password | help | http-verify-client | \
-                        node-no-verify | node-verify-client | otlp-insecure | otlp-no-verify | prove | \
+                    check-takeover | compress-snap-transport | dry-run | fk | h | hash-password | help | http-pprof | \
+                        http-verify-client | node-no-verify | node-verify-client | otlp-insecure | otlp-no-verify | prove | \
                         raft-cluster-remove-shutdown | raft-non-voter | raft-remove-shutdown | raft-shutdown-stepdown | \
                         stream-fk | undo-takeover | version | write-queue-tx) ;;
                     *)

@@ -45,6 +45,11 @@ pub enum Permission {
     Ready,
     LeaderOps,
     Remove,
+    Promote,
+    Demote,
+    Optimize,
+    /// Allows nothing. In rqlite, nodes need it to tell each other which changes are delivered.
+    CdcHwmUpdate,
     Join,
     #[serde(alias = "join-read-replica")]
     JoinReadOnly,

@@ -88,7 +88,11 @@ impl Users {
                 }
             };
             let permissions = perms.iter().filter_map(|name| permission(&username, name)).collect();
-            // As in rqlite, if several records have the same name, the last record wins.
+            if by_name.contains_key(&username) {
+                tracing::warn!(
+                    "user {username:?} has several entries, of which only the last counts; remove the others"
+                );
+            }
             by_name.insert(username, User { secret, permissions, cached });
         }
         Ok(Self { by_name, cache: cache.clone() })
@@ -204,7 +208,7 @@ mod tests {
         {"username": "admin", "password": "secret", "perms": ["all"]},
         {"username": "app", "password": "$2b$04$HASH", "perms": ["execute", "query"]},
         {"UserName": "none", "password": "n", "perms": null},
-        {"username": "replica", "password": "a:b", "perms": ["join-read-replica", "nonsense"], "_more": 1},
+        {"username": "replica", "password": "a:b", "perms": ["join-read-replica", "nonsense", "cdc-hwm-update"], "_more": 1},
         {"username": "*", "perms": ["ready", "status"]}
     ]"#;
 
@@ -219,7 +223,7 @@ mod tests {
         check("app", &[Permission::Execute, Permission::Query], &[Permission::Load, Permission::All]);
         // rqlite would give this user the permissions of the previous user.
         check("none", &[], &[Permission::All, Permission::Execute, Permission::Query]);
-        check("replica", &[Permission::JoinReadOnly], &[Permission::Join, Permission::All]);
+        check("replica", &[Permission::JoinReadOnly, Permission::CdcHwmUpdate], &[Permission::Join, Permission::All]);
         check("*", &[Permission::Ready, Permission::Status], &[Permission::Query]);
         check("nobody", &[], &[Permission::Ready]);
 

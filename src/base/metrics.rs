@@ -158,10 +158,11 @@ maps! {
     cluster: Cluster = "cluster" {
         num_backup_req, num_broadcast_hwm_req, num_client_execute_retries, num_client_force_new_conn,
         num_client_load_retries, num_client_query_retries, num_client_read_timeouts, num_client_request_retries,
-        num_client_retries, num_client_write_timeouts, num_conn_rejected, num_execute_req, num_get_node_api_req,
-        num_get_node_api_req_local, num_get_node_api_req_retries, num_get_node_api_resp, num_hwm_update_dropped,
-        num_join_req, num_load_req, num_notify_req, num_query_req, num_remove_node_req, num_request_req,
-        num_stepdown_req,
+        num_client_retries, num_client_write_timeouts, num_conn_rejected, num_conn_short_read, num_demote_node_req,
+        num_execute_req, num_get_node_api_req, num_get_node_api_req_local, num_get_node_api_req_retries,
+        num_get_node_api_resp, num_hwm_update_dropped, num_join_req, num_load_req, num_notify_req,
+        num_promote_node_req, num_query_req, num_remove_node_req, num_request_req, num_request_too_large,
+        num_stepdown_req, num_unauthorized_req,
     }
     db: Db = "db" {
         backup_sleeps, backup_step_dones, backup_step_errors, checkpoint_busy_errors, checkpoint_duration_ms,
@@ -180,26 +181,28 @@ maps! {
         download_bytes, num_downloads_fail, num_downloads_ok,
     }
     http: Http = "http" {
-        auth_fail, auth_ok, backups, boot, execute_stmts_rx, executions, leader_not_found, loads, num_panics,
-        num_readyz, num_status, queries, query_stmts_rx, queued_executions, queued_executions_failed,
-        queued_executions_leadership_lost, queued_executions_no_leader, queued_executions_not_leader,
-        queued_executions_num_stmts_rx, queued_executions_num_stmts_tx, queued_executions_ok,
-        queued_executions_unknown_error, queued_executions_wait, queued_executions_wait_timeout, request_stmts_rx,
-        requests, sql_analyze, tls_cert_fetched, ui, user_reaps, user_snapshots,
+        auth_fail, auth_ok, backups, boot, execute_stmts_rx, executions, leader_not_found, loads,
+        num_metrics_metadata, num_metrics_samples, num_panics, num_readyz, num_status, queries, query_stmts_rx,
+        queued_executions, queued_executions_failed, queued_executions_leadership_lost, queued_executions_no_leader,
+        queued_executions_not_leader, queued_executions_num_stmts_rx, queued_executions_num_stmts_tx,
+        queued_executions_ok, queued_executions_retry_limited, queued_executions_unknown_error,
+        queued_executions_wait, queued_executions_wait_timeout, request_stmts_rx, requests, sql_analyze,
+        tls_cert_fetched, ui, user_optimizes, user_reaps, user_snapshots,
     }
     mux: Mux = "mux" {
         num_connections_handled, num_tls_cert_fetched, num_unregistered_handlers,
     }
     otlp: Otlp = "otlp" {
-        num_points_rejected, num_reports_fail, num_reports_ok,
+        export_errors, exports, num_points_rejected, num_reports_fail, num_reports_ok,
     }
     proto: Proto = "proto" {
         num_compressed_bytes, num_compressed_requests, num_compression_misses, num_precompressed_bytes,
         num_requests, num_uncompressed_bytes, num_uncompressed_requests,
     }
     proxy: Proxy = "proxy" {
-        remote_backups, remote_executions, remote_executions_failed, remote_loads, remote_queries,
-        remote_queries_failed, remote_remove_node, remote_requests, remote_requests_failed, remote_stepdowns,
+        remote_backups, remote_demote_node, remote_executions, remote_executions_failed, remote_loads,
+        remote_promote_node, remote_queries, remote_queries_failed, remote_remove_node, remote_requests,
+        remote_requests_failed, remote_stepdowns,
     }
     queue: Queue = "queue" {
         num_flush, num_timeout, objects_rx, objects_tx,
@@ -219,14 +222,16 @@ maps! {
         auto_optimize_duration, auto_vacuum_duration, failed_heartbeat_observed, fsm_apply_duration_us,
         leader_changes_dropped, leader_changes_observed, nodes_reaped_failed, nodes_reaped_ok, num_auto_optimizes,
         num_auto_optimizes_failed, num_auto_restores, num_auto_restores_failed, num_auto_restores_skipped,
-        num_auto_vacuums, num_auto_vacuums_failed, num_backups, num_boots, num_compressed_commands,
-        num_db_stats_errors, num_ignored_joins, num_joins, num_loads, num_provider_checks, num_provider_provides,
-        num_provider_provides_fail, num_recoveries, num_removed_before_joins, num_restores, num_restores_failed,
-        num_restores_start, num_restores_start_skipped, num_snapshot_persists, num_snapshot_persists_failed,
-        num_snapshots, num_snapshots_failed, num_snapshots_full, num_snapshots_incremental,
-        num_uncompressed_commands, num_user_snapshots, num_user_snapshots_failed, num_verify_leader,
-        num_verify_leader_failed, num_wal_snapshots, num_wal_snapshots_failed, snapshot_crc32_create_duration,
-        snapshot_create_duration, snapshot_persist_duration, snapshot_sync_duration, verify_leader_duration,
+        num_auto_vacuums, num_auto_vacuums_failed, num_backups, num_boots, num_commands_skipped,
+        num_compressed_commands, num_db_stats_errors, num_demotes, num_ignored_demotes, num_ignored_joins,
+        num_ignored_promotes, num_joins, num_loads, num_promotes, num_provider_checks, num_provider_provides,
+        num_provider_provides_fail, num_recoveries, num_rejected_joins, num_removed_before_joins, num_restores,
+        num_restores_failed, num_restores_start, num_restores_start_skipped, num_snapshot_persists,
+        num_snapshot_persists_failed, num_snapshots, num_snapshots_failed, num_snapshots_full,
+        num_snapshots_incremental, num_uncompressed_commands, num_user_snapshots, num_user_snapshots_failed,
+        num_verify_leader, num_verify_leader_failed, num_wal_snapshots, num_wal_snapshots_failed,
+        snapshot_crc32_create_duration, snapshot_create_duration, snapshot_persist_duration, snapshot_sync_duration,
+        verify_leader_duration,
     }
     uploader: Uploader = "uploader" {
         last_upload_age_s, last_upload_bytes, last_verification_ms, last_verified_age_s, num_panics, num_sum_get_fail,

@@ -40,7 +40,7 @@ pub struct Options {
     /// `-bootstrap-expect`; 0 if it isn't set.
     pub expect: usize,
     pub expect_timeout: Duration,
-    /// Whether the node gets a vote: false with `-raft-non-voter`.
+    /// Whether a new member gets a vote: false with `-raft-non-voter`.
     pub voter: bool,
     /// `-disco-mode`
     pub discovery: Option<discovery::Options>,
@@ -103,8 +103,8 @@ pub fn form<'a>(
         if has_peers {
             if !options.voter && store.leadership().is_voter() {
                 tracing::warn!(
-                    "-raft-non-voter has no effect: this node joined as a voter. To make it a read replica, remove the node from \
-                     the cluster, empty its data directory, and let it join again"
+                    "-raft-non-voter has no effect: this node is a voter. To make it a read replica, type .demote {} in the shell",
+                    store.id()
                 );
             }
             store.members().campaign_if_alone().await?;

@@ -71,6 +71,8 @@ pub struct Options {
     pub timeout: Duration,
     /// Whether each batch is one transaction.
     pub transaction: bool,
+    /// How often a refused batch is sent again. `None`: until it is written.
+    pub retries: Option<u64>,
 }
 
 /// The queue of writes. `H` is a value that is kept until the request is written, such as its reserved memory.
@@ -344,7 +346,8 @@ impl Runner {
         }
     }
 
-    /// Writes a batch, and retries as long as each error guarantees that nothing was written.
+    /// Writes a batch, and retries as long as each error guarantees that nothing was written, and
+    /// [`Options::retries`] allows it.
     async fn write(
         &self,
         request: Execute,
@@ -360,6 +363,7 @@ impl Runner {
         // The last error that was logged, so that the same error isn't logged at each attempt.
         let mut last_logged = String::new();
         let mut unauthorized = UnauthorizedSince::default();
+        let mut retries = 0;
         loop {
             let error = match self.send(&request, &credentials, author).await {
                 Ok(failures) => {
@@ -387,9 +391,18 @@ impl Runner {
                 tracing::error!("queued writes may be lost, because it is unknown whether they were written: {error}");
                 return Err(error);
             }
+            if self.options.retries == Some(retries) {
+                counters.queued_executions_retry_limited.increment();
+                tracing::error!(
+                    "queued writes are lost, because -write-queue-retry allows no further attempt: {error}"
+                );
+                return Err(error);
+            }
+            retries += 1;
             let text = error.to_string();
             if text != last_logged {
-                tracing::warn!("cannot write queued writes: {text}; trying again until it works");
+                let until = if self.options.retries.is_none() { " until it works" } else { "" };
+                tracing::warn!("cannot write queued writes: {text}; trying again{until}");
                 last_logged = text;
             }
             // A change of leader ends the pause, so that the new leader is tried at once.

@@ -82,6 +82,9 @@ impl Service for ClusterService {
                     let given = request.credentials.as_ref();
                     let needed = &[Permission::Execute];
                     let is_allowed = self.auth.check(given, needed).await.is_ok();
+                    if !is_allowed {
+                        self.metrics.cluster.num_unauthorized_req.increment();
+                    }
                     let store =
                         self.store.on_behalf_of(Author::new(self.auth.user(given, needed), write.client.parse().ok()));
                     forward::serve_write(&mut connection, &store, &self.batch_permits, is_allowed).await?;
@@ -98,6 +101,7 @@ impl ClusterService {
     async fn answer(&self, request: proto::Request) -> Result<Bytes, String> {
         let kind = request.kind.ok_or("this version doesn't know the request")?;
         if self.auth.check(request.credentials.as_ref(), needed(&kind)).await.is_err() {
+            self.metrics.cluster.num_unauthorized_req.increment();
             return Ok(encode(Answer::Unauthorized(Unauthorized {})));
         }
         let answer = match kind {
@@ -166,6 +170,9 @@ impl ClusterService {
             Ok(Joined::Again) => tracing::info!("node {id} at {raft_addr} joined the cluster again"),
             Err(error @ members::Error::InUse { .. }) => {
                 tracing::warn!("refused to let the node at {raft_addr} join: {error}; give each node its own -node-id")
+            }
+            Err(error @ members::Error::OtherSuffrage(_)) => {
+                tracing::warn!("refused to let the node at {raft_addr} join: {error}")
             }
             _ => {}
         }

@@ -208,9 +208,26 @@ pub(crate) fn telemetry(args: &Arguments) -> Result<(), Error> {
     }
     refuse(endpoint.contains("://"), "-otlp-endpoint must not include a protocol scheme")?;
     split(endpoint, "-otlp-endpoint is not a valid address")?;
-    let interval = args.duration("otlp-interval");
-    refuse(interval <= Duration::ZERO, "-otlp-interval must be greater than zero")?;
+    let interval = export_interval_flag(args);
+    refuse(args.duration(interval) <= Duration::ZERO, format!("-{interval} must be greater than zero"))?;
     refuse(insecure && uses_tls, "-otlp-insecure cannot be used with other OTLP TLS options")
+}
+
+/// Returns which of its two names sets the interval of the metrics export.
+pub(crate) fn export_interval_flag(args: &Arguments) -> &'static str {
+    let given = ["otlp-metrics-interval", "otlp-interval"].into_iter().find(|name| args.0.given(name).is_some());
+    given.unwrap_or("otlp-metrics-interval")
+}
+
+/// Returns the value of `-http-allow-origin`. Refuses one that no site has as its origin.
+pub(crate) fn allowed_origin(args: &Arguments) -> Result<Option<String>, Error> {
+    let Some(origin) = non_empty(args.text("http-allow-origin")) else { return Ok(None) };
+    let (scheme, host) = origin.trim_end_matches('/').split_once("://").unwrap_or_default();
+    let is_origin = !scheme.is_empty() && !host.is_empty() && !host.contains(['/', '?', '#']);
+    let why =
+        "-http-allow-origin must be *, or an origin with a scheme and without a path, such as https://app.example";
+    refuse(origin != "*" && !is_origin, why)?;
+    Ok(Some(origin.into()))
 }
 
 pub(crate) fn discovery(args: &Arguments) -> Result<(), Error> {

@@ -55,6 +55,10 @@ pub struct Config {
     pub http_allow_origin: Option<String>,
     /// Additional host names by which clients may address this node. `*` allows every name.
     pub http_allow_hosts: Vec<String>,
+    /// Whether `/debug/pprof` is served.
+    pub serves_profiles: bool,
+    /// Maximum size in bytes of a request that another node forwards; `None`: no limit of its own.
+    pub forwarded_bytes_max: Option<usize>,
 
     /// The cluster's default for foreign key enforcement.
     pub foreign_keys: bool,
@@ -138,6 +142,8 @@ pub struct Log {
     pub is_json: bool,
     /// Statements that take at least this long are logged. `None` turns this logging off.
     pub slow: Option<Duration>,
+    /// The value of `-query-log`.
+    pub queries: Option<String>,
 }
 
 /// When a snapshot is due.
@@ -370,8 +376,10 @@ fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
         }),
         auth: args.optional("auth"),
         join_as: args.optional("join-as"),
-        http_allow_origin: args.optional("http-allow-origin"),
+        http_allow_origin: check::allowed_origin(args)?,
         http_allow_hosts: hosts.filter_map(non_empty).map(String::from).collect(),
+        serves_profiles: args.flag("http-pprof"),
+        forwarded_bytes_max: usize::try_from(args.int("node-max-request-size")).ok().filter(|max| *max > 0),
         foreign_keys: args.flag("fk"),
         stream_foreign_keys: args.given_flag("stream-fk"),
         takeover_from: check::takeover_source(args)?,
@@ -386,6 +394,7 @@ fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
             batch_size: at_least_one(args.int("write-queue-batch-size")),
             timeout: args.duration("write-queue-timeout").to_std(),
             transaction: args.flag("write-queue-tx"),
+            retries: u64::try_from(args.int("write-queue-retry")).ok(),
         },
         snapshot: Snapshot {
             entries: Some(args.uint("raft-snap")).filter(|entries| *entries > 0).unwrap_or(8192),
@@ -414,11 +423,12 @@ fn config(args: &Arguments, cwd: &Path) -> Result<Config, Error> {
             raft_level: args.text("raft-log-level").to_string(),
             is_json: args.text("log-format") == "json",
             slow: args.duration("log-slow").positive(),
+            queries: args.optional("query-log"),
         },
         skipped_entries,
         otlp: non_empty(args.text("otlp-endpoint")).map(|endpoint| otlp::Options {
             endpoint: endpoint.into(),
-            interval: args.duration("otlp-interval").to_std(),
+            interval: args.duration(check::export_interval_flag(args)).to_std(),
             insecure: args.flag("otlp-insecure"),
             no_verify: args.flag("otlp-no-verify"),
             authorities: args.optional("otlp-ca-cert"),

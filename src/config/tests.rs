@@ -20,6 +20,8 @@ fn a_bare_directory_gets_the_defaults() {
         join_as: None,
         http_allow_origin: None,
         http_allow_hosts: Vec::new(),
+        serves_profiles: false,
+        forwarded_bytes_max: None,
         foreign_keys: false,
         stream_foreign_keys: None,
         takeover_from: None,
@@ -31,11 +33,12 @@ fn a_bare_directory_gets_the_defaults() {
             batch_size: 128,
             timeout: Duration::from_millis(50),
             transaction: false,
+            retries: None,
         },
         snapshot: Snapshot {
             entries: 8192,
             wal_bytes: Some(4_194_304),
-            interval: Duration::from_secs(10),
+            interval: Duration::from_secs(5),
             away_after: Duration::from_secs(30),
         },
         optimize_interval: Duration::from_secs(24 * 3600),
@@ -62,7 +65,7 @@ fn a_bare_directory_gets_the_defaults() {
         retires: false,
         compresses_snapshots: false,
         connect_timeout: Duration::from_secs(30),
-        log: Log { level: tracing::Level::INFO, raft_level: "WARN".into(), is_json: false, slow: None },
+        log: Log { level: tracing::Level::INFO, raft_level: "WARN".into(), is_json: false, slow: None, queries: None },
         skipped_entries: Vec::new(),
         otlp: None,
         extensions: Vec::new(),
@@ -91,6 +94,23 @@ fn the_line_that_tools_start_nodes_with_is_taken() {
     assert_eq!(config.snapshot.entries, 100);
     assert_eq!(config.snapshot.interval, Duration::from_millis(100));
     assert_eq!(config.data_dir, Path::new("/data"));
+}
+
+#[test]
+fn the_flags_of_rqlite_10_11_are_taken() {
+    let given = config("-http-pprof -node-max-request-size=2000 -query-log=stderr -write-queue-retry=0 -cdc-as=cdc d");
+    assert!(given.serves_profiles);
+    assert_eq!((given.forwarded_bytes_max, given.write_queue.retries), (Some(2000), Some(0)));
+    assert_eq!(given.log.queries.as_deref(), Some("stderr"));
+    assert_eq!(config("-node-max-request-size=-1 d").forwarded_bytes_max, None);
+    for (flag, seconds) in [("", 30), ("-otlp-metrics-interval=15s", 15), ("-otlp-interval=7s", 7)] {
+        let otlp = config(&format!("-otlp-endpoint a:1 {flag} d")).otlp.unwrap();
+        assert_eq!(otlp.interval, Duration::from_secs(seconds), "{flag}");
+    }
+    let why = "must be *, or an origin with a scheme and without a path, such as https://app.example";
+    for origin in ["app.example", "https://app.example/shop", "https://", "null"] {
+        check(&format!("-http-allow-origin {origin} d"), &format!("fatal: -http-allow-origin {why}"));
+    }
 }
 
 #[test]

@@ -10,11 +10,11 @@ use super::api::{Endpoint as E, Permission as P, Route, When};
 use super::endpoints::backups::{auto_backup, backup, boot, load};
 use super::endpoints::backups::{overview, recovery_points, table};
 use super::endpoints::cluster::{attest, leader};
-use super::endpoints::cluster::{nodes, remove, snapshot};
+use super::endpoints::cluster::{nodes, optimize, remove, snapshot, suffrage};
 use super::endpoints::data::execute;
 use super::endpoints::data::{query, queue, request, sql};
 use super::endpoints::monitoring::{debug, hour, metrics};
-use super::endpoints::monitoring::{pprof, readyz, status};
+use super::endpoints::monitoring::{pprof, readyz, samples, status};
 use super::endpoints::pages::openapi;
 use super::endpoints::pages::{console, licenses};
 use super::endpoints::past::{compare, log, open, restore, time_travel};
@@ -109,10 +109,16 @@ fn table() -> Vec<Route> {
             .about("Runs a checkpoint on this node", Nothing, Nothing),
         Route::new(POST, "/reap", E::Snapshot, &[P::Snapshot], snapshot::reap).count(|n| &n.http.user_reaps)
             .about("Does nothing. It exists for compatibility with rqlite", Nothing, OBJECT),
+        Route::new(POST, "/db/optimize", E::Boot, &[P::Optimize], optimize::handle).count(|n| &n.http.user_optimizes)
+            .about("Analyses the tables whose statistics are missing or out of date. Only the leader answers", Nothing, OBJECT),
         Route::new(POST, "/attest", E::Snapshot, &[P::Snapshot], attest::handle)
             .about("Compares the databases of all nodes, to detect corruption", Nothing, OBJECT),
         Route::new(DELETE, "/remove", E::Remove, &[P::Remove], remove::handle).prefix()
             .about("Removes a node from the cluster", Json("Node"), Nothing),
+        Route::new(POST, "/promote", E::Promote, &[P::Promote], suffrage::handle)
+            .about("Makes a read replica a voter", Json("Node"), Nothing),
+        Route::new(POST, "/demote", E::Demote, &[P::Demote], suffrage::handle)
+            .about("Makes a voter a read replica", Json("Node"), Nothing),
         Route::new(GET_POST, "/leader", E::Leader, &[P::LeaderOps], leader::handle)
             .about("GET returns the leader; POST transfers leadership to another node", Json("Node"), OBJECT),
 
@@ -128,6 +134,10 @@ fn table() -> Vec<Route> {
             .about("Returns a node's metrics for Prometheus", Nothing, Metrics),
         Route::new(GET, "/metrics/hour", E::Status, &[Status], hour::handle)
             .about("Returns a node's request counts, latencies and database size over the last hour", Nothing, OBJECT),
+        Route::new(GET, "/metrics/samples", E::Status, &[Status], samples::handle).count(|n| &n.http.num_metrics_samples)
+            .about("Returns all counters of a node over the last half hour", Nothing, OBJECT),
+        Route::new(GET, "/metrics/metadata", E::Status, &[Status], samples::metadata).count(|n| &n.http.num_metrics_metadata)
+            .about("Describes the values in /metrics/samples", Nothing, OBJECT),
 
         Route::new(GET, "/licenses", E::Status, &[Status], licenses::handle)
             .about("Shows the licenses of all libraries in this program", Nothing, Text),

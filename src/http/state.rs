@@ -8,6 +8,7 @@ use hyper::header::HeaderValue;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, SetOnce, watch};
 
+use super::endpoints::monitoring::hour::sample::Sample;
 use super::health::memory::Health;
 use super::hrana::streams::Streams;
 use super::middleware::memory::{Memory, Reservation};
@@ -43,8 +44,8 @@ pub struct Api {
     pub transfers: Arc<Semaphore>,
     /// Number of requests to which this node has assigned an id.
     pub requests: AtomicU64,
-    /// The samples for `/metrics/hour`, oldest first.
-    pub hour: Mutex<VecDeque<Vec<f64>>>,
+    /// The samples for `/metrics/hour` and `/metrics/samples`, oldest first.
+    pub hour: Mutex<VecDeque<Sample>>,
     /// Unix time at which the last backup started.
     pub last_backup: Mutex<Option<UnixTime>>,
     /// Restored copies of the database, for time-travel queries.

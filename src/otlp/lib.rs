@@ -166,10 +166,14 @@ impl Reporter {
         let counters = &self.metrics.otlp;
         match &reported {
             Ok(rejected) => {
+                counters.exports.increment();
                 counters.num_reports_ok.increment();
                 counters.num_points_rejected.add(rejected.points);
             }
-            Err(_) => counters.num_reports_fail.increment(),
+            Err(_) => {
+                counters.export_errors.increment();
+                counters.num_reports_fail.increment();
+            }
         }
         reported
     }

@@ -65,6 +65,8 @@ pub enum Error {
     Cdc(String),
     #[error("failed to start OTLP metrics: {0}")]
     Otlp(String),
+    #[error("cannot use -query-log: {0}; give it stderr, or a file of settings")]
+    QueryLog(String),
     #[error("failed to load extensions: {0}")]
     Extensions(String),
     /// The cluster was to start from a backup (`-auto-restore`), and the backup could not be restored.
@@ -137,6 +139,7 @@ async fn run_with(
         spawn(reporter.clone().watch());
     }
     let health = inputs.health();
+    let query_log = inputs.query_log;
     let Inputs { backups, cdc, follow, metrics, reporter, https, nodes, auth, discovery, extensions, .. } = inputs;
 
     // Lock the data directory, and serve HTTP.
@@ -161,7 +164,8 @@ async fn run_with(
     let opened = async {
         opening::wait_for_space(&world, &config, &api).await;
         let own = directory.insert(locked.take_over(&nodes, &config, &mut *peers, &api).await?);
-        opening::open(&world, &nodes, &config, &api, own, Services { auto, backups, cdc, follow }, shares.reads).await
+        let services = Services { auto, backups, cdc, follow, query_log };
+        opening::open(&world, &nodes, &config, &api, own, services, shares.reads).await
     };
     let Some((store, restore)) = opening::unless_stopped(&api, opened, &stop, may_owe_writes).await? else {
         return Ok(());

@@ -29,10 +29,10 @@ pub use lifecycle::{standby, status, takeover};
 pub use membership::{members, reap, recovery, retire, settings, sqlite_upgrade};
 pub use past::{archive, changes, course, ids, origin, points, replay, time_travel, timeline, writes};
 pub use statements::{
-    consistency, execute, freshness, memory, precheck, query, request, stream, transaction, write_lock,
+    consistency, execute, freshness, memory, precheck, query, query_log, request, stream, transaction, write_lock,
 };
 pub use transfers::{backup, load, upload};
-pub use upkeep::{attest, checkpoint, damage, free_space, maintenance, schedule};
+pub use upkeep::{attest, checkpoint, damage, free_space, maintenance, optimize, schedule};
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -82,6 +82,7 @@ pub struct Options {
     /// How long the node keeps the pages that its checkpoints overwrite, for time-travel queries (`-recent-past`).
     pub recent_past: Duration,
     pub maintenance: maintenance::Options,
+    pub query_log: Option<query_log::QueryLog>,
     pub timing: Timing,
     pub write_lock: write_lock::Timeouts,
     /// Whether snapshots are compressed on their way to other nodes.

@@ -11,6 +11,7 @@ pub mod memory;
 pub mod precheck;
 pub(crate) mod proposer;
 pub mod query;
+pub mod query_log;
 pub mod request;
 pub(crate) mod shared_answer;
 pub(crate) mod standby_reads;

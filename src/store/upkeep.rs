@@ -6,6 +6,7 @@ pub mod checkpoint;
 pub mod damage;
 pub mod free_space;
 pub mod maintenance;
+pub mod optimize;
 pub(crate) mod recovery_check;
 pub mod schedule;
 pub(crate) mod sharing;

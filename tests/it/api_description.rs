@@ -10,11 +10,10 @@ use harness::node::{Node, get};
 const SCHEMATHESIS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/target/python/bin/schemathesis");
 
 /// The errors with a status of 500 or more that this node is expected to return, because rqlite returns them too.
-const EXPECTED: [&str; 5] = [
-    "500 need at least one voter in configuration: {[]}",
-    "500 stepdown: cannot find peer",
-    "500 stepdown: cannot step down to the current Leader",
-    "500 stepdown: node not found in cluster",
+const EXPECTED: [&str; 4] = [
+    r#"500 {"error":"need at least one voter in configuration: {[]}"}"#,
+    r#"500 {"error":"cannot find peer"}"#,
+    r#"500 {"error":"cannot step down to the current Leader"}"#,
     "503 EOF",
 ];
 

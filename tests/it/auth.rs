@@ -49,6 +49,9 @@ const ROWS: &[Row] = &[
     ("/reap", "POST", "/reap", "", &["snapshot"]),
     ("/attest", "POST", "/attest", "", &["snapshot"]),
     ("/remove", "DELETE", "/remove", "{}", &["remove"]),
+    ("/promote", "POST", "/promote", "{}", &["promote"]),
+    ("/demote", "POST", "/demote", "{}", &["demote"]),
+    ("/db/optimize", "POST", "/db/optimize", "", &["optimize"]),
     ("/boot", "POST", "/boot", "", &["load"]),
     ("/status", "GET", "/status", "", &["status"]),
     ("/nodes", "GET", "/nodes", "", &["status"]),
@@ -59,6 +62,8 @@ const ROWS: &[Row] = &[
     ("/metrics", "GET", "/metrics", "", &["status"]),
     ("/licenses", "GET", "/licenses", "", &["status"]),
     ("/metrics/hour", "GET", "/metrics/hour", "", &["status"]),
+    ("/metrics/samples", "GET", "/metrics/samples", "", &["status"]),
+    ("/metrics/metadata", "GET", "/metrics/metadata", "", &["status"]),
     ("/openapi.json", "GET", "/openapi.json", "", &[]),
     ("/console", "GET", "/console", "", &[]),
     ("/console/table", "POST", "/console/table", "a\n1", &["load", "ui"]),
@@ -79,6 +84,9 @@ const USERS: &[&str] = &[
     "load",
     "snapshot",
     "remove",
+    "promote",
+    "demote",
+    "optimize",
     "status",
     "leader-ops",
     "ready",
@@ -172,10 +180,11 @@ fn the_leader_checks_forwarded_requests_again() {
         ("GET", "/db/query?q=SELECT+1", "", "query"),
         ("POST", "/db/request", r#"["SELECT 1"]"#, "Request"),
         ("POST", "/db/load", "SELECT 1", "load"),
-        ("DELETE", "/remove", r#"{"id": "9"}"#, "remove node"),
-        ("POST", "/leader?wait", "", "stepdown"),
     ] {
         assert_eq!(ask(method, path, body), (401, format!("remote {operation} not authorized\n")), "{path}");
+    }
+    for (method, path) in [("DELETE", "/remove"), ("POST", "/promote"), ("POST", "/demote"), ("POST", "/leader?wait")] {
+        assert_eq!(ask(method, path, r#"{"id": "2"}"#), (401, r#"{"error":"unauthorized"}"#.into()), "{path}");
     }
 
     let (status, text) = ask("GET", "/db/backup", "");

@@ -264,7 +264,7 @@ fn the_path_and_the_query_of_an_endpoint_are_shown_nowhere() {
         ("locked", "/*** with status 302"),
     ] {
         let url = format!("http://{}/{path}/geheim?token=geheim", endpoint.address);
-        let node = Node::started(&["-cdc-config", &url, "-log-level", "debug"]);
+        let node = Node::started(&["-cdc-config", &url, "-log-level", "debug", "-http-pprof"]);
         node.execute("CREATE TABLE t(a)");
         node.execute("INSERT INTO t VALUES (1)");
         node.expect_log(error);

@@ -116,7 +116,7 @@ fn leadership_is_not_handed_to_a_node_without_a_vote() {
     cluster.join(&["-raft-non-voter"]);
     for wait in ["", "?wait"] {
         let answer = cluster.nodes[0].post(&format!("/leader{wait}"), r#"{"id":"2"}"#);
-        assert_eq!((answer.status, &*answer.text()), (500, "stepdown: cannot step down to a non-voter\n"));
+        assert_eq!((answer.status, &*answer.text()), (500, r#"{"error":"cannot step down to a non-voter"}"#));
     }
     cluster.nodes[0].execute("CREATE TABLE t(a)");
 }

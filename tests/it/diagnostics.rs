@@ -15,7 +15,9 @@ const OURS: &[&str] = &[
     "build.release",
     "health",
     "http.num_panics",
-    "otlp",
+    "otlp.num_points_rejected",
+    "otlp.num_reports_fail",
+    "otlp.num_reports_ok",
     "store.attestation",
     "store.checkpoints",
     "store.cluster_id",
@@ -189,7 +191,7 @@ fn values_are_true() {
     assert_eq!(raft["commit_index"], raft["applied_index"]);
     assert_eq!(raft["state"], "Leader");
     assert_eq!(raft["voter"], true);
-    assert_eq!(status["store"]["open"], serde_json::json!({}));
+    assert_eq!(status["store"]["open"], true);
     assert_eq!(status["store"]["fsm_index"], raft["applied_index"]);
     assert_eq!(status["store"]["db_applied_index"], raft["applied_index"]);
     assert_eq!(status["store"]["leader"]["node_id"], "1");
@@ -251,19 +253,63 @@ fn what_belongs_to_clusters_answers_truly_for_one_node() {
         );
         assert_eq!(got.headers()["access-control-allow-origin"], "https://example.com");
     };
-    check("DELETE", "/remove", r#"{"id":"2"}"#, 404, "no node has the id 2\n");
-    check("DELETE", "/remove", r#"{"id":"1"}"#, 500, "need at least one voter in configuration: {[]}\n");
+    check("DELETE", "/remove", r#"{"id":"2"}"#, 404, r#"{"error":"no node has the id 2"}"#);
+    check("DELETE", "/remove", r#"{"id":"1"}"#, 500, r#"{"error":"need at least one voter in configuration: {[]}"}"#);
     check("DELETE", "/remove", r#"{"id":"1","x":"y"}"#, 400, "");
     check("DELETE", "/remove", "nope", 400, "");
     check("GET", "/remove", "", 405, "");
-    check("POST", "/leader", "", 500, "stepdown: cannot find peer\n");
-    check("POST", "/leader?wait", "", 500, "stepdown: cannot find peer\n");
-    check("POST", "/leader", r#"{"id":"1"}"#, 500, "stepdown: cannot step down to the current Leader\n");
-    check("POST", "/leader", r#"{"id":"2"}"#, 500, "stepdown: node not found in cluster\n");
-    check("POST", "/leader?wait", r#"{"id":null}"#, 500, "stepdown: cannot find peer\n");
+    check("POST", "/leader", "", 500, r#"{"error":"cannot find peer"}"#);
+    check("POST", "/leader?wait", "", 500, r#"{"error":"cannot find peer"}"#);
+    check("POST", "/leader", r#"{"id":"1"}"#, 500, r#"{"error":"cannot step down to the current Leader"}"#);
+    check("POST", "/leader", r#"{"id":"2"}"#, 404, r#"{"error":"node not found in cluster"}"#);
+    check("POST", "/leader?wait", r#"{"id":null}"#, 500, r#"{"error":"cannot find peer"}"#);
+    check("POST", "/promote", r#"{"id":"1"}"#, 200, "");
+    check("POST", "/promote", r#"{"id":"2"}"#, 404, r#"{"error":"node not found in cluster"}"#);
+    check("POST", "/promote", "{}", 400, "");
+    check("POST", "/demote", r#"{"id":"1"}"#, 500, r#"{"error":"need at least one voter in configuration: {[]}"}"#);
+    check("GET", "/demote", "", 405, "");
+    check("GET", "/debug/pprof/", "", 404, "");
     check("POST", "/reap", "", 200, "{\"snapshots_reaped\":0,\"wals_checkpointed\":0}\n");
     check("GET", "/reap", "", 405, "");
     check("POST", "/licenses", "", 405, "");
     check("GET", "/licenses/x", "", 404, "");
     check("GET", "/statusfoo?key=http.auth", "", 200, r#""disabled""#);
+    // This is the Content-Type of `curl -d`.
+    let form = [("content-type", "application/x-www-form-urlencoded")];
+    assert_eq!(node.request("POST", "/leader?wait", &form, r#"{"id":"7"}"#.into()).status(), 404);
+}
+
+#[test]
+fn an_optimization_counts_the_tables_that_it_has_analysed() {
+    let node = Node::started(&[]);
+    let optimize = |query: &str| {
+        let answer = node.post(&format!("/db/optimize{query}"), "");
+        (answer.status, answer.text())
+    };
+    for (table, query) in [("t", ""), ("u", "?limit=0")] {
+        node.execute(&format!("CREATE TABLE {table}(a UNIQUE)"));
+        node.execute(&format!("INSERT INTO {table} VALUES(1), (2)"));
+        assert_eq!(optimize(query), (200, r#"{"tables_optimized":1}"#.into()));
+    }
+    assert_eq!(optimize("?limit=1000"), (200, r#"{"tables_optimized":0}"#.into()));
+    for limit in ["-1", "9999999999"] {
+        assert_eq!(optimize(&format!("?limit={limit}")), (400, format!("invalid analysis limit: {limit}\n")));
+    }
+}
+
+#[test]
+fn samples_are_chosen_by_their_time_and_described() {
+    let node = Node::started(&[]);
+    node.wait_until(|node| get(node, "/metrics/samples")["values"][0].is_object());
+    let first = &get(&node, "/metrics/samples?at=2200-01-01T00:00:00Z")["values"][0];
+    let metadata = get(&node, "/metrics/metadata");
+    for (group, values) in first["values"].as_object().unwrap() {
+        assert!(values.as_object().unwrap().keys().all(|name| metadata[group][name]["type"].is_string()), "{group}");
+    }
+    assert_eq!(first["values"]["http"]["executions"], 0);
+    assert_eq!(metadata["store.files"]["dir_size"]["unit"], "By");
+    assert_eq!(get(&node, "/metrics/samples?since=2200-01-01T00:00:00Z")["values"], serde_json::json!([]));
+    for (query, status) in [("at=2000-01-01T00:00:00Z", 404), ("since=noon", 400), ("at=x&since=x", 400)] {
+        assert_eq!(node.request("GET", &format!("/metrics/samples?{query}"), &[], Vec::new()).status(), status);
+    }
 }

@@ -137,3 +137,36 @@ fn a_leader_that_stops_hands_over_unless_it_is_told_not_to() {
         assert_eq!(log.contains("stepping down as Leader before shutdown"), hands_over, "{log}");
     }
 }
+
+#[test]
+fn the_query_log_shows_statements_with_their_arguments() {
+    let node = Node::started(&["-query-log", "stderr"]);
+    node.post("/db/execute", json!(["CREATE TABLE t(a)", ["INSERT INTO t VALUES(?)", "x"]]).to_string());
+    node.post("/db/execute?queue&wait", json!([["INSERT INTO t VALUES(:a)", {"a": 2}]]).to_string());
+    node.post("/v1/execute", json!({"stmt": {"sql": "DELETE FROM t"}}).to_string());
+    node.query("SELECT a FROM t");
+    for text in ["[db-query] ", "VALUES('x') (", "VALUES(2) (", "DELETE FROM t (", "SELECT a FROM t ("] {
+        node.expect_log(text);
+    }
+}
+
+#[test]
+fn a_forwarded_request_is_limited_in_its_size() {
+    let mut cluster = Cluster::form_with(1, &["-node-max-request-size=1000"]);
+    cluster.join(&["-raft-non-voter"]).execute("CREATE TABLE t(a)");
+    let large = json!([["INSERT INTO t VALUES(?)", "x".repeat(1000)]]).to_string();
+    assert_eq!(cluster.nodes[1].post("/db/execute", &large).status, 413);
+    assert_eq!(cluster.nodes[0].post("/db/execute", &large).status, 200);
+}
+
+#[test]
+fn a_refused_batch_of_queued_writes_is_dropped_after_its_retries() {
+    let mut cluster = Cluster::form(1);
+    cluster.join(&["-raft-non-voter", "-write-queue-retry=0"]);
+    cluster.nodes[0].kill();
+    let replica = &cluster.nodes[1];
+    replica.wait_until(|node| {
+        node.post("/db/execute?queue&noleader", r#"["CREATE TABLE t(a)"]"#);
+        get(node, "/debug/vars").json()["http"]["queued_executions_retry_limited"] != 0
+    });
+}

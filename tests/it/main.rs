@@ -119,6 +119,7 @@ mod recovery;
 mod registries;
 mod repeated_reads;
 mod restore;
+mod roles;
 mod rolling_restart;
 mod rqlite_examples;
 mod schedule;

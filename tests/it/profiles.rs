@@ -42,6 +42,7 @@ fn flags_write_profiles_of_the_whole_run() {
     let path = |name: &str| directory.path().join(name).display().to_string();
     let flags = ["-cpu-profile", &path("cpu"), "-mem-profile", &path("memory"), "-trace-profile", &path("trace")];
     let mut node = Node::new(directory.path(), &flags);
+    node.add_flags(&["-http-pprof"]);
     node.start();
     node.execute("CREATE TABLE t(a)");
     node.query(WORK);
@@ -59,7 +60,7 @@ fn flags_write_profiles_of_the_whole_run() {
 
 #[test]
 fn a_running_node_can_be_profiled() {
-    let node = Node::started(&[]);
+    let node = Node::started(&["-http-pprof"]);
     let profile = |name: &str| get(&node, &format!("/debug/pprof/{name}?seconds=2")).body;
     let (cpu, memory) = std::thread::scope(|scope| {
         // Each profile is taken under its own load, because on a busy machine one `WORK` can take longer than a whole

@@ -133,7 +133,7 @@ fn bcrypt_of(password: &str) -> String {
 fn a_password_on_the_command_line_is_shown_nowhere() {
     let directory = tempfile::tempdir().unwrap();
     let monitor = json!({"username": "monitor", "password": "m", "perms": ["status"]});
-    let flags = ["-cdc-config", "http://sink:geheim@127.0.0.1:1/x?token=geheim"];
+    let flags = ["-cdc-config", "http://sink:geheim@127.0.0.1:1/x?token=geheim", "-http-pprof"];
     let node = node_with(directory.path(), vec![monitor], &flags);
     let status = |path: &str| {
         let (status, text) = ask(&node, "monitor:m", "GET", path, &[], "");

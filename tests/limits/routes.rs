@@ -119,9 +119,10 @@ fn inputs(path: &str) -> Option<Vec<Input>> {
         "/auto-backup" | "/recovery-points" | "/snapshot" | "/reap" | "/attest" | "/remove" | "/leader" => {
             vec![list_of_numbers]
         }
-        "/wal_log.ReplicationLog/Hello" => vec![list_of_numbers],
+        "/db/optimize" | "/promote" | "/demote" | "/wal_log.ReplicationLog/Hello" => vec![list_of_numbers],
         "/" | "/backups" | "/console" | "/console/" | "/debug/pprof" | "/debug/vars" | "/info" | "/licenses"
-        | "/metrics" | "/metrics/hour" | "/nodes" | "/openapi.json" | "/readyz" | "/status" | "/v3" | "/version" => {
+        | "/metrics" | "/metrics/hour" | "/metrics/metadata" | "/metrics/samples" | "/nodes" | "/openapi.json"
+        | "/readyz" | "/status" | "/v3" | "/version" => {
             vec![Get("")]
         }
         _ => return None,
@@ -145,10 +146,8 @@ fn with_long_cell(bytes: usize) -> Vec<u8> {
 fn send(node: &Node, method: &str, target: &str, body: &[u8]) -> u16 {
     let connection = node.connect();
     connection.set_read_timeout(None).unwrap();
-    // Only `/leader` needs this header. A load would interpret it as the type of the uploaded file.
-    let kind = if target.starts_with("/leader") { "Content-Type: application/json\r\n" } else { "" };
     let head = format!(
-        "{method} {target} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{kind}Content-Length: {}\r\n\r\n",
+        "{method} {target} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
     thread::scope(|scope| {

@@ -256,9 +256,6 @@ impl Client {
         let request = Request::builder().method(method).uri(path).header("host", &self.servers[self.at]);
         let user = STANDARD.encode(format!("{}:{}", USER.0, USER.1));
         let request = request.header("authorization", format!("Basic {user}"));
-        // The body names the next leader. The node ignores such a body unless it has a content type.
-        let names_leader = path.starts_with("/leader") && !body.is_empty();
-        let request = if names_leader { request.header("content-type", "application/json") } else { request };
         // The full length is announced, even if the client will send less.
         let request = request.header("content-length", body.len()).body(outgoing(body, options))?;
         let mut sender = match self.connection.take() {

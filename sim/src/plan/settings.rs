@@ -85,7 +85,8 @@ mod tests {
             "they belong to the process, which all simulated nodes share",
         ),
         (
-            "-otlp-ca-cert -otlp-cert -otlp-endpoint -otlp-insecure -otlp-interval -otlp-key -otlp-no-verify",
+            "-otlp-ca-cert -otlp-cert -otlp-endpoint -otlp-insecure -otlp-interval -otlp-key -otlp-metrics-interval \
+             -otlp-no-verify",
             "they only export metrics",
         ),
         (
@@ -93,6 +94,9 @@ mod tests {
              -node-no-verify -node-verify-common-name tls",
             "they decide who may connect, and nothing after that",
         ),
+        ("-http-pprof -query-log", "they only show what a node does"),
+        ("-cdc-as", "it has no effect"),
+        ("-node-max-request-size", "it only refuses requests, before anything is done"),
         ("-backup", "it stands for -auto-backup and -auto-restore with if_exists"),
         ("-takeover-from", "it gives up a guarantee that every run checks"),
         ("-disco-config -disco-key", "there is no simulated Consul or etcd"),
@@ -102,7 +106,7 @@ mod tests {
             "a cluster that has reaped all but one voter refuses to be joined by that one's flags",
         ),
         (
-            "-skip-entry continue_on_failure transmit_max_retries max_disk_bytes",
+            "-skip-entry -write-queue-retry continue_on_failure transmit_max_retries max_disk_bytes",
             "they give up data, so no model applies",
         ),
         ("row_ids_only table_filter", "the model needs all rows to check the changes"),

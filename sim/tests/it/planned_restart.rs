@@ -229,7 +229,7 @@ fn leadership_is_not_handed_to_a_voter_that_is_down() {
         let to_third = async {
             let answer =
                 leader.client.post("/leader?wait", json!({"id": third.name()}).to_string(), CALL_TIMEOUT).await;
-            assert_eq!(answer.unwrap().text(), "stepdown: timeout\n");
+            assert_eq!(answer.unwrap().text(), r#"{"error":"timeout"}"#);
         };
         work_during(&second, &[Work::Execute], to_third).await;
         assert_eq!(leader.terms(), terms, "the attempt has cost an election");

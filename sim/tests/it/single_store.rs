@@ -87,6 +87,7 @@ impl SingleStore {
             stream_foreign_keys: None,
             archives: Arc::default(),
             delivers_changes: false,
+            query_log: None,
             compresses_snapshots: false,
             changes_max: None,
             memory: u64::MAX,

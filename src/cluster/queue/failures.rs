@@ -32,7 +32,11 @@ pub(crate) async fn execute(store: &Store, batch: Execute) -> Result<Vec<SqlFail
     };
     let statements: Vec<Statement> = batch.statements.texts().enumerate().map(statement).collect();
     let is_transaction = batch.transaction;
+    let logged = store.query_log().map(|log| (log, batch.statements.clone()));
     let (executed, _) = store.execute(batch, None).await?;
+    if let Some((log, statements)) = logged {
+        log.log_all(&statements, executed.results.iter().map(|result| result.elapsed().unwrap_or_default()));
+    }
     Ok(failures(&statements, is_transaction, &executed))
 }
 

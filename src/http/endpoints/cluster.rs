@@ -3,5 +3,7 @@
 pub(crate) mod attest;
 pub(crate) mod leader;
 pub(crate) mod nodes;
+pub(crate) mod optimize;
 pub(crate) mod remove;
 pub(crate) mod snapshot;
+pub(crate) mod suffrage;

@@ -5,4 +5,5 @@ pub mod hour;
 pub(crate) mod metrics;
 pub(crate) mod pprof;
 pub(crate) mod readyz;
+pub(crate) mod samples;
 pub(crate) mod status;

@@ -19,6 +19,7 @@ use std::io;
 use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{FutureExt, StreamExt, TryStreamExt};
+use tokio::time::Instant;
 
 use super::autocommit::begin_read;
 use super::baton::Ending;
@@ -59,6 +60,8 @@ pub(super) struct Cursor {
     done: Done,
     /// The read in progress, if the first step that isn't done has begun one.
     reading: Option<Reading>,
+    /// When the last read began.
+    read_began: Instant,
     /// The lines that haven't been sent or spooled yet. `None` only while a reader is writing rows to them.
     lines: Option<Lines>,
     spooled: Option<Backup>,
@@ -78,6 +81,7 @@ impl Cursor {
             done: Done::with_capacity(steps.len()),
             steps,
             reading: None,
+            read_began: Instant::now(),
             lines: Some(Lines::new(&runner.stream.memory)),
             spooled: None,
             spooled_bytes: 0,
@@ -183,6 +187,9 @@ impl Cursor {
             Err(error) => Err(error),
         };
         self.reading = None;
+        if let Some(log) = self.store.query_log() {
+            self.steps[self.done.len()].log(log, self.read_began.elapsed());
+        }
         let outcome = self.lines().end_read(outcome);
         self.done.push(Some(outcome.map(|()| Rows::default())));
     }
@@ -190,6 +197,7 @@ impl Cursor {
     async fn read_rows(&mut self, state: Outcome<StreamState>, enough: usize) -> Outcome<Progress> {
         let mut basis = None;
         if self.reading.is_none() {
+            self.read_began = Instant::now();
             let number = self.done.len();
             let step = &self.steps[self.done.len()];
             self.lines.as_mut().expect("no reader has the lines").begin_read(number, step.wanted);

@@ -1,6 +1,8 @@
 //! Runs one HTTP request of a stream. The runner decides which statements of the request run, and where each runs: in
 //! an overlay, on a reader, or as a log entry.
 
+use tokio::time::Instant;
+
 use super::baton::{Baton, Ending};
 use super::messages::{BatchResult, Condition, Error, Response, Rows};
 use super::responses::RequestKey;
@@ -213,6 +215,7 @@ impl<'a> Runner<'a> {
         if !step.is_due(&|at| succeeded(done, at), self.stream.is_autocommit()) {
             return done.push(None);
         }
+        let logged = self.store.query_log().map(|log| (log, Instant::now()));
         let begins = matches!(step.class, Class::Begin | Class::Savepoint(_)) && self.stream.is_autocommit();
         if begins
             && self.abandoned.is_none()
@@ -226,6 +229,13 @@ impl<'a> Runner<'a> {
             let is_whole =
                 begins && writes_and_commits(&step.class, following.chain(later.iter().flat_map(Task::classes)));
             done.push(Some(self.step(step, is_whole).await));
+        }
+        if let Some((log, began)) = logged {
+            // Steps that have run together have only one time.
+            let time = began.elapsed();
+            for (step, _) in steps[first..].iter().zip(&done[first..]).filter(|(_, result)| result.is_some()) {
+                step.log(log, time);
+            }
         }
         self.lacks_leader |=
             done[first..].iter().any(|result| matches!(result, Some(Err(error)) if error.lacks_leader));

@@ -3,12 +3,14 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use super::messages::{self, Condition, Error, Named, Request, Response, SqlRef, Statement};
 use super::state::Stream;
 use rqlite_base::sql::{self, Class, Pragma, classify};
 use rqlite_db::command::Parameter;
 use rqlite_db::stream_settings::StreamSettings;
+use rqlite_store::query_log::QueryLog;
 
 pub(crate) enum Task {
     /// Consecutive requests of the type `execute`.
@@ -157,6 +159,13 @@ impl Step {
 
     pub(crate) fn sql(&self) -> Result<&str, Error> {
         self.text.as_ref().map(|text| &text[self.range.clone()]).map_err(Error::clone)
+    }
+
+    /// Writes the statement, which has taken `time`, to the query log.
+    pub(crate) fn log(&self, log: QueryLog, time: Duration) {
+        if let Ok(sql) = self.sql() {
+            log.log(sql, &self.arguments, time);
+        }
     }
 
     /// Whether the SQL alone, without the schema, shows that the step only reads.

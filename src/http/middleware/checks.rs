@@ -155,6 +155,15 @@ impl Checks {
         if let Err(why) = self.check_parameters(&call) {
             return response::plain(StatusCode::BAD_REQUEST, &why);
         }
+        if let Some(max) = api.config.forwarded_bytes_max.filter(|_| call.is_forwarded) {
+            if call.content_length().is_some_and(|length| length > max as u64) {
+                api.metrics.cluster.num_request_too_large.increment();
+                return fail(&call, Failure::TooLarge);
+            }
+            // A load needn't announce its length.
+            let body = mem::take(request.body_mut());
+            *request.body_mut() = Body::new(Limited::new(body, max));
+        }
         if let Some(counter) = route.counter {
             counter(&api.metrics).increment();
         }
@@ -256,7 +265,10 @@ async fn drain(body: Body) {
 async fn deny(call: &Call, client: Option<&Client>, denied: Denied) -> Response {
     match (denied, client) {
         (Denied::Busy, _) => return fail(call, Failure::TooBusy),
-        (Denied::Unauthorized, None) => return fail(call, Failure::Unauthorized),
+        (Denied::Unauthorized, None) => {
+            call.api.metrics.cluster.num_unauthorized_req.increment();
+            return fail(call, Failure::Unauthorized);
+        }
         (Denied::Unauthorized, Some(_)) => {}
         // The connection counts as idle during the delay, so it can be evicted. Otherwise a client that guesses
         // passwords on many connections could use them all up, and lock out other clients.

@@ -26,7 +26,7 @@ impl CommonHeaders {
         let allowed = if has_users { "Content-Type, Authorization" } else { "Content-Type" };
         let all = [
             (HeaderName::from_static("x-rqlite-version"), RQLITE_VERSION),
-            (header::ACCESS_CONTROL_ALLOW_METHODS, "OPTIONS, GET, POST"),
+            (header::ACCESS_CONTROL_ALLOW_METHODS, "OPTIONS, GET, POST, DELETE"),
             (header::ACCESS_CONTROL_ALLOW_HEADERS, allowed),
             (header::ACCESS_CONTROL_ALLOW_CREDENTIALS, "true"),
             (header::WWW_AUTHENTICATE, "Basic realm=\"rqlite\""),

@@ -284,7 +284,7 @@ mod tests {
         check("https://app.example:443/", "https://App.example", false);
         check("https://app.example", "http://app.example", true);
         check("https://app.example", "https://app.example.evil.example", true);
-        check("null", "null", true);
+        check("https://app.example", "null", true);
         check("*", "https://anybody.example", false);
     }
 

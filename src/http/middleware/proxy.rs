@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use hyper::body::Body as _;
 use hyper::header::{CONTENT_LENGTH, HeaderValue};
 
 use crate::api::{Body, Call, Request, Response};
@@ -150,6 +151,8 @@ fn counters(metrics: &Metrics, endpoint: Endpoint) -> [Option<&Counter>; 3] {
         E::Backup => [Some(&proxy.remote_backups), None, Some(&cluster.num_backup_req)],
         E::Load => [Some(&proxy.remote_loads), None, Some(&cluster.num_load_req)],
         E::Remove => [Some(&proxy.remote_remove_node), None, Some(&cluster.num_remove_node_req)],
+        E::Promote => [Some(&proxy.remote_promote_node), None, Some(&cluster.num_promote_node_req)],
+        E::Demote => [Some(&proxy.remote_demote_node), None, Some(&cluster.num_demote_node_req)],
         E::Leader => [Some(&proxy.remote_stepdowns), None, Some(&cluster.num_stepdown_req)],
         E::Queue | E::Sql | E::Boot | E::Snapshot | E::Status => [None; 3],
     }
@@ -190,11 +193,16 @@ async fn try_send(
 
 /// Builds the request that the other node gets.
 fn request(call: &Call, body: Body) -> Request {
+    let length = body.size_hint().exact().filter(|length| *length > 0);
     let mut request = Request::new(body);
     *request.method_mut() = call.method.clone();
     *request.version_mut() = call.version;
     *request.uri_mut() = call.uri.clone();
     *request.headers_mut() = call.headers.clone();
+    // The other node can then refuse a body that is too large before it reads it, even if the client has sent chunks.
+    if let Some(length) = length {
+        request.headers_mut().entry(CONTENT_LENGTH).or_insert_with(|| HeaderValue::from(length));
+    }
     if let Some(address) = call.from {
         request.extensions_mut().insert(ClientAddress(address));
     }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use crate::requests::body;
 use rqlite_base::phrases;
 use rqlite_base::world::panics::Panicked;
+use rqlite_store::members;
 
 /// The kind of an endpoint. The kind decides how failures are answered, whether requests wait for the store while the
 /// node starts, and which counters record forwarded requests.
@@ -24,10 +25,13 @@ pub(crate) enum Endpoint {
     Sql,
     Load,
     Backup,
+    /// `/boot` and `/db/optimize`, which only the leader answers, and which no node forwards.
     Boot,
     Snapshot,
     Leader,
     Remove,
+    Promote,
+    Demote,
     /// `/status`, `/nodes` and the other pages that show the state of a node. With `node=`, another node answers them.
     Status,
 }
@@ -37,6 +41,11 @@ impl Endpoint {
     pub(crate) fn needs_store(self) -> bool {
         use Endpoint as E;
         matches!(self, E::Execute | E::Queue | E::Query | E::Request | E::Stream | E::Sql | E::Load)
+    }
+
+    /// Whether this endpoint is about the members of the cluster. Its errors are then JSON.
+    pub(crate) fn concerns_members(self) -> bool {
+        matches!(self, Self::Leader | Self::Remove | Self::Promote | Self::Demote)
     }
 }
 
@@ -88,6 +97,9 @@ pub(crate) enum Failure {
     /// The client asked for the state of a node that isn't in the cluster.
     #[error("no node has the id {0}")]
     NoSuchNode(String),
+    /// The client wants a node that isn't in the cluster to lead, or to change its role.
+    #[error("{}", members::Error::NodeNotFound)]
+    NotMember,
     #[error("not leader")]
     NotLeader,
     /// Another node has forwarded the request to this node, but the leader is the node at the given address. Nothing
@@ -165,8 +177,6 @@ pub(crate) enum Failure {
 
     #[error("invalid JSON: {0}")]
     InvalidJson(#[source] Cause),
-    #[error("stepdown: {0}")]
-    Stepdown(#[source] Cause),
 
     /// A bug: there was a panic while the request was parsed, or its response rendered.
     #[error("internal error")]
@@ -188,6 +198,16 @@ impl From<Panicked> for Failure {
     }
 }
 
+impl From<members::Error> for Failure {
+    fn from(error: members::Error) -> Self {
+        match error {
+            members::Error::NotLeader => Failure::LeaderNotFound,
+            members::Error::NodeNotFound => Failure::NotMember,
+            error => Failure::Internal(cause(error)),
+        }
+    }
+}
+
 /// How a failed request is answered.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reply {
@@ -196,7 +216,8 @@ pub(crate) enum Reply {
     /// 200 with `{"results":[{"error":text}],"error":text}`. Some clients look for errors only in the results, and
     /// crash if there is no result.
     EnvelopeWithResult(String),
-    /// A response with this status, whose text/plain body is `text` and a line break.
+    /// A response with this status, whose text/plain body is `text` and a line break. If the endpoint
+    /// [concerns the members](Endpoint::concerns_members), the body is `{"error":text}`, except for a 400.
     Plain { status: u16, text: String, retry_after_secs: Option<u32> },
     /// A 301 to this URL.
     Redirect { location: String },
@@ -212,15 +233,16 @@ pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Reply {
     match failure {
         F::Body(_) | F::Invalid(_) | F::QueryNotSpecified => plain(400, failure.to_string()),
         F::InvalidSqlite(_) | F::BootNotSqlite | F::InvalidJson(_) => plain(400, failure.to_string()),
+        F::Unauthorized if endpoint.concerns_members() => plain(401, "unauthorized".into()),
         F::Unauthorized => plain(401, format!("remote {} not authorized", operation(endpoint))),
-        F::NoSuchNode(_) => plain(404, failure.to_string()),
+        F::NoSuchNode(_) | F::NotMember => plain(404, failure.to_string()),
         F::QueueWaitTimeout | F::BodyTimeout => plain(408, failure.to_string()),
         F::TooLarge => plain(413, failure.to_string()),
         F::Redirected { location } => Reply::Redirect { location: location.clone() },
 
         F::RedirectTargetUnknown | F::InvalidBackupFormat | F::Internal(_) => plain(500, failure.to_string()),
         F::Panicked | F::DiskTooSmall { .. } | F::LoadOutcomeUnknown(_) => plain(500, failure.to_string()),
-        F::Stopping | F::Download(_) | F::Stepdown(_) => plain(500, failure.to_string()),
+        F::Stopping | F::Download(_) => plain(500, failure.to_string()),
         F::LeaderNotFound | F::TooBusy | F::LoadInProgress | F::Standby(_) => plain(503, failure.to_string()),
         F::NotSingleNode | F::BootTooShort | F::OtherLeader(_) | F::Archive(_) => plain(503, failure.to_string()),
         // rqlite answers these failures with status 200. Some clients treat that as success, so they lose writes or see
@@ -258,12 +280,10 @@ fn answer_request_error(endpoint: Endpoint, failure: &Failure) -> Reply {
         // Only a load of SQL text can fail with an SQL error.
         (E::Load, Failure::Sql(_) | Failure::Transaction(_)) => Reply::Envelope(failure.to_string()),
         (E::Load, Failure::Transport(why)) => plain(500, format!("remote node failed to load: {why}")),
-        (E::Leader, Failure::NotOpen) => plain(503, format!("stepdown: {failure}")),
         (E::Status, Failure::NotOpen) => plain(503, format!("store nodes: {failure}")),
-        (E::Snapshot, Failure::NotOpen) | (E::Boot, _) => plain(503, failure.to_string()),
-        (E::Queue | E::Stream | E::Load | E::Backup | E::Snapshot | E::Leader | E::Remove | E::Status, _) => {
-            plain(500, failure.to_string())
-        }
+        (E::Snapshot | E::Leader, Failure::NotOpen) | (E::Boot, _) => plain(503, failure.to_string()),
+        (E::Queue | E::Stream | E::Load | E::Backup | E::Snapshot | E::Status, _)
+        | (E::Leader | E::Remove | E::Promote | E::Demote, _) => plain(500, failure.to_string()),
     }
 }
 
@@ -276,8 +296,7 @@ fn operation(endpoint: Endpoint) -> &'static str {
         Endpoint::Backup => "backup",
         Endpoint::Load | Endpoint::Boot => "load",
         Endpoint::Snapshot => "snapshot",
-        Endpoint::Leader => "stepdown",
-        Endpoint::Remove => "remove node",
+        Endpoint::Leader | Endpoint::Remove | Endpoint::Promote | Endpoint::Demote => "change of members",
         Endpoint::Status => "status",
     }
 }
@@ -291,7 +310,7 @@ mod tests {
     use super::{Endpoint, Failure, Reply, answer, cause};
     use crate::requests::body;
 
-    const ENDPOINTS: [Endpoint; 13] = [
+    const ENDPOINTS: [Endpoint; 15] = [
         Endpoint::Execute,
         Endpoint::Queue,
         Endpoint::Query,
@@ -304,6 +323,8 @@ mod tests {
         Endpoint::Snapshot,
         Endpoint::Leader,
         Endpoint::Remove,
+        Endpoint::Promote,
+        Endpoint::Demote,
         Endpoint::Status,
     ];
 
@@ -317,6 +338,7 @@ mod tests {
             Failure::BootNotSqlite,
             Failure::InvalidJson(cause("why")),
             Failure::NoSuchNode("n9".into()),
+            Failure::NotMember,
             Failure::QueueWaitTimeout,
             Failure::BodyTimeout,
             Failure::TooLarge,
@@ -326,7 +348,6 @@ mod tests {
             Failure::Panicked,
             Failure::Internal(cause("why")),
             Failure::Stopping,
-            Failure::Stepdown(cause("why")),
             Failure::Archive(cause("why")),
             Failure::RetryLater(cause("why")),
             Failure::DiskTooSmall { need: 2, free: 1 },
@@ -357,6 +378,7 @@ mod tests {
         BootNotSqlite | all | 400 invalid SQLite data
         InvalidJson | all | 400 invalid JSON: why
         NoSuchNode | all | 404 no node has the id n9
+        NotMember | all | 404 node not found in cluster
         QueueWaitTimeout | all | 408 queue wait timeout
         BodyTimeout | all | 408 timeout reading request body
         TooLarge | all | 413 request too large
@@ -366,7 +388,6 @@ mod tests {
         Panicked | all | 500 internal error
         Internal | all | 500 why
         Stopping | all | 500 node is stopping
-        Stepdown | all | 500 stepdown: why
         Archive | all | 503 cannot read the log archive: why
         RetryLater | all | 503 why (Retry-After: 5)
         DiskTooSmall | all | 500 insufficient disk space: need 2 bytes, 1 free
@@ -379,36 +400,35 @@ mod tests {
         BackupBlockedByLoad | all | 503 load in progress (Retry-After: 1)
         DiskLow | all | 507 insufficient disk space
         Transport | Execute Query Request Sql | 200 error: read protobuf length: EOF
-        Transport | Queue Stream Backup Snapshot Leader Remove Status | 500 read protobuf length: EOF
+        Transport | Queue Stream Backup Snapshot Leader Remove Promote Demote Status | 500 read protobuf length: EOF
         Transport | Load | 500 remote node failed to load: read protobuf length: EOF
         Transport | Boot | 503 read protobuf length: EOF
         NotLeader | Execute Query Request Sql | 200 error: not leader
-        NotLeader | Queue Stream Load Backup Snapshot Leader Remove Status | 500 not leader
+        NotLeader | Queue Stream Load Backup Snapshot Leader Remove Promote Demote Status | 500 not leader
         NotLeader | Boot | 503 not leader
         LeadershipLost | Execute Query Request Sql | 200 error: leadership lost while committing log
-        LeadershipLost | Queue Stream Load Backup Snapshot Leader Remove Status | 500 leadership lost while committing log
+        LeadershipLost | Queue Stream Load Backup Snapshot Leader Remove Promote Demote Status | 500 leadership lost while committing log
         LeadershipLost | Boot | 503 leadership lost while committing log
         EnqueueTimeout | Execute Query Request Sql | 200 error: timed out enqueuing operation
-        EnqueueTimeout | Queue Stream Load Backup Snapshot Leader Remove Status | 500 timed out enqueuing operation
+        EnqueueTimeout | Queue Stream Load Backup Snapshot Leader Remove Promote Demote Status | 500 timed out enqueuing operation
         EnqueueTimeout | Boot | 503 timed out enqueuing operation
         StaleRead | Execute Query Request Sql | 200 error: stale read
-        StaleRead | Queue Stream Load Backup Snapshot Leader Remove Status | 500 stale read
+        StaleRead | Queue Stream Load Backup Snapshot Leader Remove Promote Demote Status | 500 stale read
         StaleRead | Boot | 503 stale read
-        NotOpen | Execute Queue Query Request Stream Sql Load Boot Snapshot | 503 store not open
-        NotOpen | Backup Remove | 500 store not open
-        NotOpen | Leader | 503 stepdown: store not open
+        NotOpen | Execute Queue Query Request Stream Sql Load Boot Snapshot Leader | 503 store not open
+        NotOpen | Backup Remove Promote Demote | 500 store not open
         NotOpen | Status | 503 store nodes: store not open
         NotReady | Execute Queue Query Request Stream Sql Load Boot | 503 store not ready
-        NotReady | Backup Snapshot Leader Remove Status | 500 store not ready
+        NotReady | Backup Snapshot Leader Remove Promote Demote Status | 500 store not ready
         DisallowedPragma | Execute Queue Query Request Sql Load | 200 error: disallowed pragma
-        DisallowedPragma | Stream Backup Snapshot Leader Remove Status | 500 disallowed pragma
+        DisallowedPragma | Stream Backup Snapshot Leader Remove Promote Demote Status | 500 disallowed pragma
         DisallowedPragma | Boot | 503 disallowed pragma
         Refused | Execute Queue Query Request Load | 200 error, also in a result: why
-        Refused | Stream Backup Snapshot Leader Remove Status | 500 why
+        Refused | Stream Backup Snapshot Leader Remove Promote Demote Status | 500 why
         Refused | Sql | 200 error: why
         Refused | Boot | 503 why
         Sql | Execute Query Request Sql Load | 200 error: cannot commit - no transaction is active
-        Sql | Queue Stream Backup Snapshot Leader Remove Status | 500 cannot commit - no transaction is active
+        Sql | Queue Stream Backup Snapshot Leader Remove Promote Demote Status | 500 cannot commit - no transaction is active
         Sql | Boot | 503 cannot commit - no transaction is active
         ");
     }

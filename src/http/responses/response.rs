@@ -67,12 +67,20 @@ pub(crate) fn plain(status: StatusCode, text: &str) -> Response {
     response
 }
 
+/// Builds a response whose body is `{"error":text}`.
+fn json_error(status: StatusCode, text: &str) -> Response {
+    let mut response = json(Layout { pretty: false }, &serde_json::json!({ "error": text }));
+    *response.status_mut() = status;
+    response
+}
+
 /// Builds the response to a request that failed at `endpoint`.
 pub(crate) fn failed(endpoint: Endpoint, failure: &Failure, options: Options) -> Response {
     let status = |code: u16| StatusCode::from_u16(code).expect("error::answer returns valid status codes");
     match answer(endpoint, failure) {
         Reply::Plain { status: code, text, retry_after_secs } => {
-            let mut response = plain(status(code), &text);
+            let is_json = endpoint.concerns_members() && code != 400;
+            let mut response = if is_json { json_error(status(code), &text) } else { plain(status(code), &text) };
             if let Some(seconds) = retry_after_secs {
                 response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
             }

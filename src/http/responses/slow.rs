@@ -1,4 +1,5 @@
-//! Logs slow statements with their query plans (`-log-slow`).
+//! Logs slow statements with their query plans (`-log-slow`), and passes the times of all statements to the query log
+//! (`-query-log`).
 
 use std::time::Duration;
 
@@ -23,29 +24,45 @@ pub(crate) struct SlowLog {
     statements: Statements,
     /// See [`crate::middleware::trace`].
     request_id: String,
-    threshold: Duration,
+    /// The value of `-log-slow`.
+    threshold: Option<Duration>,
+    /// How long each statement took, if the query log is on.
+    times: Vec<Duration>,
     /// The positions of the slow statements in the request, and how long each took.
     found: Vec<(usize, Duration)>,
 }
 
 impl SlowLog {
-    /// Returns `None` if slow statements aren't logged.
+    /// Returns `None` if no statements are logged.
     pub(crate) fn new(call: &Call, statements: &Statements) -> Option<Self> {
-        let threshold = call.api.config.log.slow?;
-        let store = call.api.store()?.clone();
+        let threshold = call.api.config.log.slow;
+        let store = call.api.store().filter(|store| threshold.is_some() || store.query_log().is_some())?.clone();
         let request_id = trace::id(&call.headers).unwrap_or_default().into();
-        Some(Self { store, statements: statements.clone(), request_id, threshold, found: Vec::new() })
+        Some(Self {
+            store,
+            statements: statements.clone(),
+            request_id,
+            threshold,
+            times: Vec::new(),
+            found: Vec::new(),
+        })
     }
 
     /// Called when statement number `n` has ended.
     pub(crate) fn record(&mut self, n: usize, elapsed: Duration) {
-        if elapsed >= self.threshold {
+        if self.store.query_log().is_some() {
+            self.times.push(elapsed);
+        }
+        if self.threshold.is_some_and(|threshold| elapsed >= threshold) {
             self.found.push((n, elapsed));
         }
     }
 
-    /// Logs the slow statements.
+    /// Logs the statements.
     pub(crate) fn report(self) {
+        if let Some(log) = self.store.query_log() {
+            log.log_all(&self.statements, self.times.iter().copied());
+        }
         for (n, elapsed) in &self.found {
             self.log(*n, *elapsed);
         }

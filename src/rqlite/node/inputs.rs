@@ -20,6 +20,7 @@ use crate::metrics::Metrics;
 use crate::net::tls;
 use crate::otlp::Reporter;
 use crate::reload::{Rejection, Reloaded};
+use crate::store::query_log::QueryLog;
 use crate::world::{Listener, World};
 use crate::{cluster, extensions, peer};
 
@@ -28,6 +29,7 @@ pub(super) struct Inputs {
     pub backups: Option<Reloaded<backups::Settings>>,
     pub cdc: Option<Cdc>,
     pub follow: Option<crate::backup::standby::Settings>,
+    pub query_log: Option<QueryLog>,
     pub metrics: Arc<Metrics>,
     pub reporter: Option<Arc<Reporter>>,
     pub https: Option<Reloaded<tls::Configs>>,
@@ -56,6 +58,8 @@ impl Inputs {
             .map(|given| Cdc::read(world, given.reveal()))
             .transpose()
             .map_err(reported(Error::Cdc))?;
+        let query_log = config.log.queries.as_deref().map(|given| QueryLog::read(&*world.disk, given));
+        let query_log = query_log.transpose().map_err(reported(Error::QueryLog))?;
         let metrics = Arc::<Metrics>::default();
         let reporter = config.otlp.as_ref().map(|options| Reporter::new(world, options, &config.node_id, &metrics));
         let reporter = reporter.transpose().map_err(reported(Error::Otlp))?.map(Arc::new);
@@ -71,6 +75,7 @@ impl Inputs {
             backups,
             follow,
             cdc,
+            query_log,
             metrics,
             reporter,
             https,

@@ -38,6 +38,7 @@ pub(super) struct Services {
     pub backups: Option<Reloaded<backups::Settings>>,
     pub cdc: Option<Cdc>,
     pub follow: Option<backup::standby::Settings>,
+    pub query_log: Option<store::query_log::QueryLog>,
 }
 
 /// Waits until the store is `opened`. Returns `None` if the node is asked to stop before that.
@@ -110,7 +111,7 @@ pub(super) async fn open(
     config: &Config,
     api: &Arc<Api>,
     own: &mut directory::Own,
-    Services { auto, backups, cdc, follow }: Services,
+    Services { auto, backups, cdc, follow, query_log }: Services,
     reads_max: usize,
 ) -> Result<(Store, Option<Restore>), Error> {
     let takeover = own.takeover();
@@ -175,6 +176,7 @@ pub(super) async fn open(
             vacuum: config.vacuum_interval,
             attest: config.attest_interval,
         },
+        query_log,
         timing: config.raft.clone(),
         write_lock: config.write_lock,
         compresses_snapshots: config.compresses_snapshots,

@@ -152,8 +152,7 @@ impl Parts {
             awaits_backup: core.options.awaits_backup.into(),
             recovery: Mutex::new("looking for the newest state".into()),
             confirmation: Default::default(),
-            barrier: Default::default(),
-            strong_read_term: 0.into()
+            barrier: Default::default()
         });
         let executor = part!(Executor { core, proposer, consistency, damage; vacuums: Default::default() });
         let checkpointer = part!(Checkpointer { core, consistency; last_pause_us: 0.into() });

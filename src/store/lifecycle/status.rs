@@ -3,7 +3,7 @@
 //!
 //! The keys are rqlite's. Keys for things that only rqlite has are left out. Source: `docs/reference/server.md`.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
 use futures::future::BoxFuture;
@@ -20,14 +20,50 @@ use rqlite_db::{extensions, fingerprint, setup};
 use rqlite_raft::state::Role;
 use rqlite_raft::types::LogId;
 
-/// Quirk: these are rqlite's values, because tools compare them. In fact our connections never wait for a lock, and
-/// never checkpoint by themselves.
-const PRAGMAS: [(&str, &str); 3] = [("busy_timeout", "5000"), ("journal_mode", "wal"), ("synchronous", "0")];
+/// Quirk: these are rqlite's values, like the other pragmas in /status, because tools compare them. In fact our
+/// connections never wait for a lock, and never checkpoint by themselves.
+const PRAGMAS: [(&str, &str); 2] = [("journal_mode", "wal"), ("synchronous", "0")];
+
+/// Raft's progress and the sizes of the files, in bytes, at one moment.
+#[derive(Clone, Copy, Debug)]
+pub struct Gauges {
+    pub role: &'static str,
+    pub term: u64,
+    pub commit_index: u64,
+    pub applied_index: u64,
+    pub dir_size: u64,
+    pub database_size: u64,
+    pub wal_size: u64,
+    pub raft_log_size: u64,
+}
 
 impl Store {
     /// Returns the object under `store` in /status, without the parts that come from the command line.
     pub fn status(&self) -> BoxFuture<'_, Value> {
         Box::pin(self.parts.status())
+    }
+
+    /// Returns the current [`Gauges`].
+    pub async fn gauges(&self) -> Gauges {
+        let core = &self.parts.core;
+        let generation = core.readers.generation();
+        let paths = [core.options.data_dir.clone(), core.paths.main(generation), core.paths.wal(generation)];
+        let [dir_size, database_size, wal_size] = self.parts.sizes_of(paths).await;
+        let role = self.parts.leadership.role().as_str();
+        let raft_log_size = core.raft.log.stats().bytes;
+        let state = core.raft.state();
+        let applied_index = index(state.applied());
+        let commit_index = index(state.local_committed()).max(applied_index);
+        Gauges {
+            role,
+            term: state.term(),
+            commit_index,
+            applied_index,
+            dir_size,
+            database_size,
+            wal_size,
+            raft_log_size,
+        }
     }
 
     /// Size of the database, in bytes.
@@ -47,9 +83,9 @@ impl Parts {
         let members = self.members.list();
         let leader = members.iter().find(|member| member.is_leader);
         let dir = self.core.options.data_dir.clone();
-        let dir_size = self.size_of(&dir).await;
+        let [dir_size] = self.sizes_of([dir.clone()]).await;
         json!({
-            "open": {},
+            "open": true,
             "node_id": self.core.options.node_id,
             "addr": self.core.options.node.raft_addr,
             "ready": self.consistency.is_ready() && !self.members.is_recovering() && leader.is_some(),
@@ -76,10 +112,9 @@ impl Parts {
             "fsm_term": term(observed.last_command),
             "fsm_update_time": rfc3339(observed.applied_at),
             "leader_appended_at_time": rfc3339(observed.proposed_at),
-            "strong_read_term": self.consistency.strong_read_term.load(Ordering::Relaxed),
             "no_freelist_sync": false,
             "observer": {"dropped": 0, "observed": self.core.metrics.store.leader_changes_observed.get()},
-            "cdc": {"enabled": observed.applied.captures, "registered": self.core.options.delivers_changes},
+            "cdc": {"enabled": observed.applied.captures},
             "snapshot_cas": {"owner": null},
             "snapshot_store": self.snapshots(),
             "raft": self.raft_status(&members, observed.last_command),
@@ -102,6 +137,7 @@ impl Parts {
             (_, Some(ago)) => json!(go::Duration::from_std(ago).to_string()),
         };
         let leader_commit_index = if role == Role::Leader { 0 } else { self.core.raft.contact.commit_index() };
+        let heard_at = self.leadership.last_contact().map(|ago| self.core.world.clock.now().saturating_sub(ago));
         let is_voter = |id: &str| members.iter().any(|member| member.is_voter && member.id == id);
         let state = self.core.raft.state();
         // Raft publishes its state a moment after a write was acknowledged, so also use the writer's index, which
@@ -136,6 +172,7 @@ impl Parts {
             "transport": {
                 "command_commit_index": leader_commit_index,
                 "compress_snap": self.core.options.compresses_snapshots,
+                "last_append_entries_rx_time": rfc3339(heard_at),
                 "leader_commit_index": leader_commit_index,
             },
         })
@@ -167,6 +204,9 @@ impl Parts {
         let pool = self.core.readers.pool().await;
         let pages: Map<String, Value> = pool.pages.iter().map(|(name, value)| ((*name).into(), json!(value))).collect();
         let db_size = pool.db_size();
+        let wal_size = size(disk, &wal);
+        let mut of_writer = pragmas(foreign_keys, "0");
+        of_writer["busy_timeout"] = "5000".into();
         let vfs = disk.sqlite_vfs();
         json!({
             "version": setup::sqlite_version(),
@@ -176,14 +216,15 @@ impl Parts {
             "db_size": db_size,
             "db_size_friendly": friendly(db_size),
             "size": size(disk, &main),
-            "wal_size": size(disk, &wal),
+            "wal_size": wal_size,
+            "wal_size_friendly": friendly(wal_size),
             "last_modified": rfc3339(modified.map(UnixTime::from_nanos)),
             "generation": generation,
             "engine": fingerprint,
             "extensions": extensions::names(),
             "compile_options": fingerprint::compile_options(),
             "mem_stats": pages,
-            "pragmas": {"ro": pragmas(foreign_keys, "1000"), "rw": pragmas(foreign_keys, "0")},
+            "pragmas": {"ro": pragmas(foreign_keys, "1000"), "rw": of_writer},
             // No transaction is open between two requests.
             "transaction": {"ro": false, "rw": false},
             "conn_pool_stats": {
@@ -193,8 +234,8 @@ impl Parts {
         })
     }
 
-    /// Returns the size of all files below `directory`, in bytes.
-    async fn size_of(&self, directory: &Path) -> u64 {
+    /// Returns the size of each file, or of all files below each directory, in bytes.
+    async fn sizes_of<const N: usize>(&self, paths: [PathBuf; N]) -> [u64; N] {
         fn below(disk: &dyn Disk, path: &Path) -> u64 {
             // A file that was removed since it was listed counts as empty.
             match disk.stat(path) {
@@ -207,8 +248,7 @@ impl Parts {
             }
         }
         let disk = self.core.world.disk.clone();
-        let directory = directory.to_path_buf();
-        Lane::start(&*self.core.world.lanes, "status", ()).call(move |_| below(&*disk, &directory)).await
+        Lane::start(&*self.core.world.lanes, "status", ()).call(move |_| paths.map(|path| below(&*disk, &path))).await
     }
 }
 

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //! join       a node asks to join         ─┐
+//! suffrage   a member changes its role   ─┤
 //! promote    a joined node has caught up ─┼─► change ─► one log entry
 //!            a member has moved          ─┤
 //! removal    a node is removed           ─┘
@@ -16,6 +17,7 @@ pub mod promote;
 mod candidates;
 mod change;
 mod removal;
+mod suffrage;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -46,6 +48,16 @@ pub enum Error {
     NotLeader,
     #[error("found duplicate address in configuration: {0}")]
     DuplicateAddress(String),
+    /// A voter would replace a read replica, or the reverse.
+    #[error(
+        "join would replace node of different suffrage: node {0} is a member of the other kind; remove it first, or change \
+         -raft-non-voter"
+    )]
+    OtherSuffrage(String),
+    #[error("node {0} doesn't answer, so it can't be promoted; start it, and try again")]
+    Silent(String),
+    #[error("node {0} has no vote yet; it gets one when it has caught up")]
+    CatchingUp(String),
     #[error("need at least one voter in configuration: {{[]}}")]
     NoVoter,
     #[error("node {0} has the database, which the other voters are still waiting for: remove it once they are ready")]

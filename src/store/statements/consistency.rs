@@ -2,7 +2,7 @@
 //! state than the level allows.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -102,8 +102,6 @@ pub struct Consistency {
     pub(crate) confirmation: SharedAnswer<Result<(), Unconfirmed>>,
     /// Writes a no-op entry to the log, one for all strong reads that wait at the same time.
     pub(crate) barrier: SharedAnswer<Result<u64, Unconfirmed>>,
-    /// Term of the last strong read; 0 if there was none.
-    pub(crate) strong_read_term: AtomicU64,
 }
 
 impl Consistency {
@@ -293,7 +291,6 @@ impl Consistency {
             ConsistencyLevel::Strong => {
                 let index = self.barrier().await?;
                 self.check_has_writes()?;
-                self.strong_read_term.store(self.core.raft.state().term(), Ordering::Relaxed);
                 Ok(ReadBasis::Entry { index, term })
             }
         }

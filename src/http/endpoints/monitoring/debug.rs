@@ -1,11 +1,8 @@
 //! GET /debug/vars: all counters, in the format of Go's `expvar` package.
 
-use serde_json::json;
-
 use crate::api::{Call, Failure, Params, Response};
 use crate::requests::params::{AnyNode, parameters};
 use crate::responses::response;
-use rqlite_base::secret::command_line;
 
 parameters! {
     pub(crate) struct Vars {
@@ -22,11 +19,8 @@ pub(crate) async fn handle(call: Call, Params(params): Params<Vars>) -> Result<R
     if let Some(backups) = call.api.backups() {
         backups.count_ages();
     }
-    let mut vars: Vec<(&str, String)> = vec![
-        ("cmdline", json!(command_line(&call.api.world.host.facts().arguments)).to_string()),
-        // rqlite shows statistics of Go's memory management here, which Rust doesn't have.
-        ("memstats", "{}".into()),
-    ];
+    // rqlite shows statistics of Go's memory management here, which Rust doesn't have.
+    let mut vars: Vec<(&str, String)> = vec![("memstats", "{}".into())];
     vars.extend(call.api.metrics.tree().iter().map(|(key, counters)| {
         let counters: Vec<_> = counters.iter().map(|(name, value)| format!("\"{name}\": {value}")).collect();
         (*key, format!("{{{}}}", counters.join(", ")))

@@ -1,4 +1,4 @@
-//! GET /debug/pprof/…: profiles of this process for the program `pprof`.
+//! GET /debug/pprof/…: profiles of this process for the program `pprof`, if it has `-http-pprof`.
 
 use std::time::Duration;
 
@@ -35,6 +35,9 @@ parameters! {
 }
 
 pub(crate) async fn handle(call: Call, Params(params): Params<Pprof>) -> Result<Response, Failure> {
+    if !call.api.config.serves_profiles {
+        return Ok(response::empty(StatusCode::NOT_FOUND));
+    }
     let host = call.api.world.host.clone();
     let profile = match call.uri.path().trim_start_matches("/debug/pprof").trim_matches('/') {
         "" => return Ok(response::ok("text/html; charset=utf-8", INDEX)),

@@ -114,6 +114,9 @@ async fn tree(api: &Api) -> Value {
     if let Some(discovery) = api.discovery.as_ref().and_then(Discovery::status) {
         tree["disco"] = discovery;
     }
+    if let Some(otlp) = &config.otlp {
+        tree["otlp_metrics"] = json!({"endpoint": otlp.endpoint, "interval": duration(otlp.interval)});
+    }
     if let Some(at) = *api.last_backup.lock() {
         tree["last_backup_time"] = json!(rfc3339(Some(at)));
     }
@@ -199,10 +202,17 @@ async fn store_status(api: &Api, store: &Store) -> Value {
     tree
 }
 
-/// Returns the number of idle connections to each node. Connections in use aren't counted.
+/// Returns the number of idle connections to each node. Connections in use aren't counted, nor are closed ones.
 fn pools(idle: &BTreeMap<String, usize>) -> Map<String, Value> {
     let pool = |(address, idle): (&String, &usize)| {
-        (address.clone(), json!({"idle": idle, "max_open_connections": IDLE_CONNECTIONS_MAX, "open_connections": idle}))
+        let shown = json!({
+            "idle": idle,
+            "idle_expired": 0,
+            "max_open_connections": IDLE_CONNECTIONS_MAX,
+            "open_connections": idle,
+            "stale_discarded": 0,
+        });
+        (address.clone(), shown)
     };
     idle.iter().map(pool).collect()
 }

@@ -45,7 +45,7 @@ fn operation(route: &Route, method: &Method, about: &About) -> Value {
     if let Some(content) = content(about.response).filter(|_| has_body) {
         responses["200"]["content"] = content;
     }
-    if route.endpoint == Endpoint::Remove {
+    if route.endpoint.concerns_members() {
         responses["404"] = json!({"description": "There is no such node"});
     }
     let failures: &[(&str, &str)] = match route.endpoint {

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use rqlite::config::Log;
+use rqlite::store::query_log;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::Writer;
@@ -15,7 +16,8 @@ use tracing_subscriber::{Layer, Registry};
 use crate::log_writer::LogWriter;
 
 /// The modules whose lines of text don't have the name of their crate. The first matching prefix is used.
-const COMPONENTS: [(&str, &str); 7] = [
+const COMPONENTS: [(&str, &str); 8] = [
+    (query_log::TARGET, "db-query"),
     ("openraft", "raft"),
     ("rqlite_backup", "auto"),
     ("rqlite_cluster::cdc", "cdc"),
@@ -37,6 +39,7 @@ pub fn begin(log: &Log, lines: &LogWriter, trace: Option<impl Layer<Registry> + 
         // openraft is off by default, because it logs each failed attempt, several times a second. The server itself
         // logs what an operator has to know.
         .with_target("openraft", raft_level)
+        .with_target(query_log::TARGET, Level::INFO)
         .with_default(log.level.min(Level::WARN));
     let lines = lines.clone();
     let lines = tracing_subscriber::fmt::layer().with_writer(move || lines.clone());

@@ -15,7 +15,7 @@ pub(super) enum Change {
     Nothing,
     /// Write this membership to the log, as one entry.
     Append(Membership),
-    /// Replace the addresses and the data directory's `instance` that are recorded for this member.
+    /// Replace what is recorded for this member. Raft does that in no entry that also changes the voters.
     UpdateNode(NodeId, Node),
 }
 
@@ -111,21 +111,45 @@ pub(super) fn add(current: &Membership, id: &NodeId, node: &Node) -> Result<Chan
     if is_other(&known.instance, &node.instance) {
         return Err(Error::InUse { id: id.to_string(), address: known.raft_addr.clone() });
     }
-    // As in rqlite, a node changes between voter and non-voter only by being removed first, so `wants_vote` is kept.
-    // The known instance is kept if the request lacks one.
+    // A member keeps its role whatever its flags say, because it may have been promoted or demoted. The known instance
+    // is kept if the request lacks one.
     let instance = if node.instance.is_empty() { &known.instance } else { &node.instance };
     let node = Node { wants_vote: known.wants_vote, instance: instance.clone(), ..node.clone() };
     Ok(if node == *known { Change::Nothing } else { Change::UpdateNode(id.clone(), node) })
 }
 
+/// Records whether the member `id` is to be a voter. Its vote follows in another entry.
+pub(super) fn with_role(current: &Membership, id: &NodeId, wants_vote: bool) -> Result<Change, Error> {
+    let known = current.get_node(id).ok_or(Error::NodeNotFound)?;
+    if known.wants_vote == wants_vote {
+        return Ok(Change::Nothing);
+    }
+    if !wants_vote && !has_other_voter(current, id) {
+        return Err(Error::NoVoter);
+    }
+    Ok(Change::UpdateNode(id.clone(), Node { wants_vote, ..known.clone() }))
+}
+
+/// Whether a member other than `id` has a vote, and is to keep it.
+pub(super) fn has_other_voter(current: &Membership, id: &NodeId) -> bool {
+    current.voter_ids().any(|voter| voter != *id && current.get_node(&voter).is_some_and(|node| node.wants_vote))
+}
+
 pub(super) fn promoted(current: &Membership, id: &NodeId) -> Change {
     let (mut voters, nodes) = parts(current);
-    if nodes.contains_key(id) && voters.insert(id.clone()) {
+    if nodes.get(id).is_some_and(|node| node.wants_vote) && voters.insert(id.clone()) {
         membership(voters, nodes)
     } else {
-        // The node was removed, or already votes.
+        // The node was removed or demoted, or already votes.
         Change::Nothing
     }
+}
+
+/// Takes the vote from the member `id`, if it is to be a read replica.
+pub(super) fn demoted(current: &Membership, id: &NodeId) -> Change {
+    let (mut voters, nodes) = parts(current);
+    let is_due = nodes.get(id).is_some_and(|node| !node.wants_vote) && has_other_voter(current, id);
+    if is_due && voters.remove(id) { membership(voters, nodes) } else { Change::Nothing }
 }
 
 pub(super) fn remove(current: &Membership, id: &NodeId) -> Result<Change, Error> {
@@ -153,6 +177,31 @@ mod tests {
     fn of(voters: &[&str], others: &[&str]) -> Membership {
         let nodes = voters.iter().chain(others).map(|name| (id(name), node(name)));
         Membership::new(vec![voters.iter().map(|name| id(name)).collect()], nodes.collect::<BTreeMap<_, _>>()).unwrap()
+    }
+
+    /// Returns `current` after the member `name` was told to be a read replica.
+    fn as_replica(current: &Membership, name: &str) -> Membership {
+        let (voters, mut nodes) = parts(current);
+        nodes.get_mut(name).unwrap().wants_vote = false;
+        Membership::new(vec![voters], nodes).unwrap()
+    }
+
+    #[test]
+    fn a_role_is_recorded_before_the_vote_follows() {
+        let current = of(&["a", "b"], &[]);
+        let replica = Node { wants_vote: false, ..node("b") };
+        assert_eq!(with_role(&current, &id("b"), true), Ok(Change::Nothing));
+        assert_eq!(with_role(&current, &id("b"), false), Ok(Change::UpdateNode(id("b"), replica)));
+        assert_eq!(with_role(&current, &id("z"), true), Err(Error::NodeNotFound));
+        assert_eq!(demoted(&current, &id("b")), Change::Nothing);
+
+        let half_done = as_replica(&current, "b");
+        let done = as_replica(&of(&["a"], &["b"]), "b");
+        assert_eq!(with_role(&half_done, &id("a"), false), Err(Error::NoVoter));
+        assert_eq!(demoted(&half_done, &id("b")), Change::Append(done.clone()));
+        assert_eq!(promoted(&done, &id("b")), Change::Nothing);
+        assert_eq!(add(&done, &id("b"), &node("b")), Ok(Change::Nothing), "a join doesn't change the role");
+        assert_eq!(with_role(&done, &id("b"), true), Ok(Change::UpdateNode(id("b"), node("b"))));
     }
 
     #[test]

@@ -15,7 +15,7 @@ use super::{Error, Member, Members, POLL_INTERVAL, pause_before, run_to_completi
 use crate::ids::ProcessId;
 use rqlite_base::format_version;
 use rqlite_base::world::Event;
-use rqlite_raft::types::{Node, NodeId};
+use rqlite_raft::types::{Membership, Node, NodeId};
 
 /// A node that asks to join.
 #[derive(Clone, Debug)]
@@ -65,7 +65,11 @@ impl Members {
     pub async fn join(self: &Arc<Self>, joiner: &Joiner, timeout: Duration) -> Result<Joined, Error> {
         let members = self.clone();
         let joiner = joiner.clone();
-        run_to_completion(async move { members.add_member(&joiner, timeout).await }).await
+        let joined = run_to_completion(async move { members.add_member(&joiner, timeout).await }).await;
+        if matches!(joined, Err(Error::OtherSuffrage(_) | Error::DuplicateAddress(_))) {
+            self.core.metrics.store.num_rejected_joins.increment();
+        }
+        joined
     }
 
     async fn add_member(&self, joiner: &Joiner, timeout: Duration) -> Result<Joined, Error> {
@@ -80,15 +84,25 @@ impl Members {
             return Err(Error::OtherFingerprint { ours, theirs: joiner.fingerprint.clone() });
         }
         self.check_format_version(joiner)?;
-        if members.iter().any(|member| member.id != joiner.id && member.node.raft_addr == joiner.raft_addr) {
-            return Err(Error::DuplicateAddress(joiner.raft_addr.clone()));
-        }
         let known = members.iter().find(|member| member.id == joiner.id);
+        let at_address = |member: &&Member| member.id != joiner.id && member.node.raft_addr == joiner.raft_addr;
+        if let Some(other) = members.iter().find(at_address) {
+            if known.is_some() || !self.has_taken_address(joiner, other).await {
+                return Err(Error::DuplicateAddress(joiner.raft_addr.clone()));
+            }
+            let other = NodeId::from(other.id.as_str());
+            self.remove_member(&other, timeout, |membership| check_suffrage(membership, &other, joiner)).await?;
+            tracing::info!("node {id} replaces node {other}, which had the address {}", joiner.raft_addr);
+            self.core.metrics.store.num_removed_before_joins.increment();
+        }
         if let Some(Member { node, .. }) = known
             && (node.raft_addr != joiner.raft_addr || node.instance != joiner.instance)
             && self.client.is_in_use(&joiner.id, &joiner.run, &node.raft_addr).await
         {
             return Err(Error::InUse { id: joiner.id.clone(), address: node.raft_addr.clone() });
+        }
+        if known.is_some_and(|known| joiner.is_empty || is_other(&known.node.instance, &joiner.instance)) {
+            check_suffrage(self.core.raft.membership().await?.membership(), &id, joiner)?;
         }
         self.rejoined.lock().extend(known.map(|_| id.clone()));
         let joined = match known {
@@ -99,7 +113,7 @@ impl Members {
                     || joiner.is_empty && self.core.raft.network.acknowledgements.has(&id) =>
             {
                 tracing::info!("node {id} joins again without its old data; removing the old member first");
-                self.remove_member(&id, timeout, |_| Ok(())).await?;
+                self.remove_member(&id, timeout, |membership| check_suffrage(membership, &id, joiner)).await?;
                 Joined::Again
             }
             Some(known) if known.node.raft_addr != joiner.raft_addr => Joined::Again,
@@ -120,7 +134,7 @@ impl Members {
         if known.is_some_and(|known| known.node.raft_addr != joiner.raft_addr) {
             self.core.world.chaos.note(Event::RejoinedWithNewAddress);
         }
-        // A member that first joined as a non-voter stays a non-voter, even if it asks for a vote this time.
+        // A read replica stays one, even if it asks for a vote this time.
         let is_done = |member: &Member| member.id == joiner.id && (member.is_voter || !member.node.wants_vote);
         while joiner.voter && !joiner.votes_later && joined != Joined::Already && !self.list().iter().any(is_done) {
             if Instant::now() >= deadline {
@@ -144,6 +158,17 @@ impl Members {
         Ok(joined)
     }
 
+    /// Whether `joiner` is a new node that really runs at the address of the member `other`. A member that has only
+    /// moved to another address isn't replaced.
+    async fn has_taken_address(&self, joiner: &Joiner, other: &Member) -> bool {
+        let has_moved = self.introduction(&other.id).is_some_and(|hello| {
+            hello.raft_addr != other.node.raft_addr && !is_other(&hello.instance, &other.node.instance)
+        });
+        joiner.is_empty
+            && !has_moved
+            && self.client.probe(&joiner.raft_addr).await.is_some_and(|hello| hello.node_id == joiner.id)
+    }
+
     /// The cluster's format version may have risen since the node connected, and can rise until the join holds its lock.
     fn check_format_version(&self, joiner: &Joiner) -> Result<(), Error> {
         let known =
@@ -163,5 +188,14 @@ impl Members {
             pause_before(deadline).await?;
         }
         Ok(())
+    }
+}
+
+/// Lets `joiner` take the place of the member `id` only if both are voters, or both read replicas. Otherwise a user who
+/// may only add read replicas could take a voter out of the cluster.
+fn check_suffrage(membership: &Membership, id: &NodeId, joiner: &Joiner) -> Result<(), Error> {
+    match membership.get_node(id) {
+        Some(node) if node.wants_vote != joiner.voter => Err(Error::OtherSuffrage(id.to_string())),
+        _ => Ok(()),
     }
 }

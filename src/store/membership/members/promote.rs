@@ -1,4 +1,5 @@
-//! A task on the leader that completes joins and recoveries, and keeps the addresses of the members up to date.
+//! A task on the leader that completes joins, changes of roles and recoveries, and keeps the addresses of the members up
+//! to date.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,7 +7,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::change::{Change, is_other, promoted, update};
+use super::change::{Change, demoted, has_other_voter, is_other, promoted, update};
 use super::{Error, Member, Members, POLL_INTERVAL};
 use crate::Store;
 use rqlite_raft::reports::Report;
@@ -22,12 +23,12 @@ const UPDATE_AFTER: Duration = Duration::from_secs(2);
 /// While nothing is to be changed, the leader looks for new addresses of other members after this pause.
 const IDLE_PAUSE: Duration = Duration::from_millis(200);
 
-/// Timeout of each change that [`promote`] makes: a promotion to voter, a new address, or a step that ends a recovery.
+/// Timeout of each change that [`promote`] makes: of a vote or an address, or a step that ends a recovery.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Gives joined nodes their vote once they have caught up. Keeps the addresses of the members up to date, because nodes
-/// use them to find each other after a restart. Also ends a recovery that this node leads, after which a majority is
-/// enough for a quorum again. Never returns.
+/// Gives joined and promoted nodes their vote once they have caught up, and takes it from demoted ones. Keeps the
+/// addresses of the members up to date, because nodes use them to find each other after a restart. Also ends a recovery
+/// that this node leads, after which a majority is enough for a quorum again. Never returns.
 pub fn promote(store: Store) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         let members = store.members();
@@ -62,6 +63,11 @@ pub fn promote(store: Store) -> BoxFuture<'static, ()> {
                     }
                 }
             }
+            if let Some(id) = members.next_replica()
+                && let Err(error) = members.complete_demotion(&id).await
+            {
+                tracing::debug!(%id, %error, "a demoted node could not lose its vote yet");
+            }
             // Promote no node until the backup is restored. A node that has joined knows nothing of `-auto-restore`: if
             // it became the leader, it would accept writes instead of restoring the backup.
             let booted = store.parts.core.observed.get().applied.discarded_by_boot.map_or(0, |id| id.index);
@@ -79,10 +85,37 @@ pub fn promote(store: Store) -> BoxFuture<'static, ()> {
 }
 
 impl Members {
-    /// Whether there is no recovery to end, no member that waits for its vote, and no outdated record.
+    /// Whether there is no recovery to end, no vote to give or take, and no outdated record.
     fn need_no_change(&self) -> bool {
         let awaits_vote = |member: &Member| member.node.wants_vote && !member.is_voter;
-        !self.is_recovering() && !self.list().iter().any(awaits_vote) && self.next_outdated().is_none()
+        !self.is_recovering()
+            && !self.list().iter().any(awaits_vote)
+            && self.next_replica().is_none()
+            && self.next_outdated().is_none()
+    }
+
+    /// Returns a voter that is to become a read replica. During a recovery there is none: read replicas vote until its
+    /// end.
+    fn next_replica(&self) -> Option<NodeId> {
+        if self.is_recovering() {
+            return None;
+        }
+        let state = self.core.raft.state();
+        let membership = state.membership();
+        let is_demoted = |id: &&NodeId| membership.get_node(id).is_some_and(|node| !node.wants_vote);
+        let next = state.voters().filter(is_demoted).find(|id| has_other_voter(membership, id));
+        next.cloned()
+    }
+
+    /// Takes the vote from `id`. If that is this leader, it hands over instead, because Raft would let it lead on
+    /// without a vote.
+    async fn complete_demotion(self: &Arc<Self>, id: &NodeId) -> Result<(), Error> {
+        if id.as_str() == self.id() {
+            return self.step_down(None, CHANGE_TIMEOUT).await;
+        }
+        self.change(Instant::now() + CHANGE_TIMEOUT, |membership| Ok(demoted(membership, id))).await?;
+        tracing::info!("node {id} was demoted and is now a read replica");
+        Ok(())
     }
 
     /// Ends a recovery if this node leads one. In a recovery, members without a vote also take part in the first

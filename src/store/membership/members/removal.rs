@@ -61,7 +61,7 @@ impl Members {
     }
 
     /// Fails if the member `id` has the only copy of the database. Only a leader has the reports to tell.
-    fn check_copies(&self, membership: &Membership, id: &NodeId) -> Result<(), Error> {
+    pub(super) fn check_copies(&self, membership: &Membership, id: &NodeId) -> Result<(), Error> {
         let others = membership.voter_ids().filter(|voter| voter != id);
         let voters: Vec<_> = others.map(|voter| self.holding(voter.as_str())).collect();
         if self.core.raft.is_leader()
