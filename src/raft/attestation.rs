@@ -158,8 +158,8 @@ pub(crate) fn after_entry(before: &Digest, index: u64, response: &Response, load
         sha256.update(loaded);
         return sha256.finalize().into();
     };
-    // The counts in the individual results aren't used. They can be left over from earlier requests, which a node
-    // forgets when it restarts, so they may differ between healthy nodes.
+    // The counts in the individual results aren't used. Their rowid can be left over from an earlier request, which a
+    // node forgets when it restarts, so it may differ between healthy nodes.
     sha256.update(executed.counts.map(i64::to_le_bytes).as_flattened());
     sha256.update([u8::from(executed.error.is_some())]);
     let kind = |result: &StatementResult| match result {

@@ -60,7 +60,6 @@ use rqlite_db::database::{Database, Fault, Paths};
 use rqlite_db::image::Image;
 use rqlite_db::page_set::PageSet;
 use rqlite_db::pin::Pins;
-use rqlite_db::value::StatementResult;
 use rqlite_peer::Cluster;
 pub use start::StartError;
 pub use steps::{Progress, Step};
@@ -196,11 +195,6 @@ impl Machine {
     /// no SQL can be loaded into such a database.
     pub fn text_encoding(&mut self) -> Result<TextEncoding, Fault> {
         self.unless_damaged(TextEncoding::Utf8, |machine| machine.database.writer().encoding())
-    }
-
-    /// Returns the result of a statement that has written no rows, as clients see it.
-    pub fn last_written(&mut self) -> StatementResult {
-        self.database.writer().last_written()
     }
 
     fn last_change(&self) -> u64 {

@@ -13,7 +13,7 @@ pub(crate) enum NodeError {
     NoLeader,
     /// Only the cluster itself may run this pragma.
     DisallowedPragma,
-    /// `PRAGMA writable_schema` was used outside a load.
+    /// `PRAGMA writable_schema` or a write to a shadow table was used outside a load.
     WritableSchema,
     /// A statement that writes was sent as a query.
     WriteInQuery,
@@ -29,6 +29,9 @@ impl NodeError {
             _ if message.starts_with(phrases::DIAL_FAILED) => Self::NoLeader,
             _ if message.contains(phrases::WRITE_IN_QUERY) => Self::WriteInQuery,
             _ if message.contains(&format!("writable_schema {}", phrases::PRAGMA_REFUSED)) => Self::WritableSchema,
+            _ if message.ends_with(" may not be modified") && !message.contains("table sqlite_") => {
+                Self::WritableSchema
+            }
             _ if message.contains("syntax error") => Self::Syntax,
             _ => Self::Other,
         }
@@ -69,6 +72,7 @@ mod tests {
             ("no such table: leader not found", NodeError::Other),
             ("disallowed pragma", NodeError::DisallowedPragma),
             ("PRAGMA writable_schema is refused: it would change a single node", NodeError::WritableSchema),
+            ("table f_data may not be modified", NodeError::WritableSchema),
             ("attempt to change database via query operation", NodeError::WriteInQuery),
             ("near \"SELEKT\": syntax error", NodeError::Syntax),
         ] {

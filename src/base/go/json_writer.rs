@@ -184,11 +184,6 @@ impl Json {
         std::mem::take(&mut self.buffer).into()
     }
 
-    /// Whether any bytes were taken.
-    pub fn is_taken(&self) -> bool {
-        self.taken > 0
-    }
-
     #[inline]
     pub fn mark(&self) -> Mark {
         Mark { position: self.taken + self.buffer.len(), place: self.place }

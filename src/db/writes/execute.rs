@@ -16,7 +16,6 @@ use rusqlite::ffi;
 use rusqlite::statements::page_changes;
 use tokio::time::Instant;
 
-use super::alter_column;
 use super::writer::{MAKES_CACHE_STALE, Scope, Writer};
 use crate::SqlError;
 use crate::binding::cache::{Cached, TEXT_MAX};

@@ -144,8 +144,6 @@ pub(crate) enum Failure {
     #[error("insufficient disk space")]
     DiskLow,
 
-    #[error("invalid backup format")]
-    InvalidBackupFormat,
     /// A backup waited for a load to end, but that took too long.
     #[error("load in progress")]
     BackupBlockedByLoad,
@@ -240,7 +238,7 @@ pub(crate) fn answer(endpoint: Endpoint, failure: &Failure) -> Reply {
         F::TooLarge => plain(413, failure.to_string()),
         F::Redirected { location } => Reply::Redirect { location: location.clone() },
 
-        F::RedirectTargetUnknown | F::InvalidBackupFormat | F::Internal(_) => plain(500, failure.to_string()),
+        F::RedirectTargetUnknown | F::Internal(_) => plain(500, failure.to_string()),
         F::Panicked | F::DiskTooSmall { .. } | F::LoadOutcomeUnknown(_) => plain(500, failure.to_string()),
         F::Stopping | F::Download(_) => plain(500, failure.to_string()),
         F::LeaderNotFound | F::TooBusy | F::LoadInProgress | F::Standby(_) => plain(503, failure.to_string()),
@@ -344,7 +342,6 @@ mod tests {
             Failure::TooLarge,
             Failure::Redirected { location: "http://host:4001/db/query".into() },
             Failure::RedirectTargetUnknown,
-            Failure::InvalidBackupFormat,
             Failure::Panicked,
             Failure::Internal(cause("why")),
             Failure::Stopping,
@@ -384,7 +381,6 @@ mod tests {
         TooLarge | all | 413 request too large
         Redirected | all | 301 http://host:4001/db/query
         RedirectTargetUnknown | all | 500 leader not found
-        InvalidBackupFormat | all | 500 invalid backup format
         Panicked | all | 500 internal error
         Internal | all | 500 why
         Stopping | all | 500 node is stopping

@@ -125,8 +125,7 @@ fn envelope(endpoint: Endpoint, render: Render, error: &str) -> Response {
 pub(crate) fn finished(body: Result<Bytes, Broken>) -> Result<Response, Failure> {
     match body {
         Ok(body) => Ok(ok(JSON, body)),
-        Err(Broken::Unsent(text)) => Ok(plain(StatusCode::INTERNAL_SERVER_ERROR, &text)),
-        Err(Broken::Sent) => unreachable!("a part of this response was already sent"),
+        Err(Broken) => unreachable!("a part of this response was already sent"),
     }
 }
 

@@ -250,7 +250,7 @@ impl Sink for Writer<'_> {
     }
 
     fn written(&mut self, written: Written) -> io::Result<()> {
-        // For a statement that doesn't change rows, the node repeats the row count and the rowid of an earlier
+        // For a statement that doesn't change rows, older nodes repeat the row count and the rowid of an earlier
         // statement. These aren't shown.
         let is_own = self.statements.get(self.results).is_none_or(|statement| classify(statement).counts_rows());
         let written = if is_own { written } else { Written { seconds: written.seconds, ..Written::default() } };

@@ -2,7 +2,7 @@
 //! the log.
 
 use super::execute::check_pragmas;
-use super::query::{ConsistencyLevel, Query, Reads};
+use super::query::{Query, Reads};
 use crate::{Error, Store};
 use rqlite_db::command::{Execute, Kind, Statements};
 use rqlite_db::execute::Executed;
@@ -45,9 +45,7 @@ impl Store {
     /// Source: rqlite `store/store.go` `Store.Request`; `docs/reference/http.md`.
     pub async fn request(&self, query: Query, reads_only: bool) -> Result<Requested, Error> {
         if reads_only {
-            // Quirk: as in rqlite, `auto` reads this node's own state here, even if the node doesn't lead.
-            let level = if query.level == ConsistencyLevel::Auto { ConsistencyLevel::None } else { query.level };
-            return Ok(Requested::Reads(self.query_for(None, Query { level, ..query }).await?));
+            return Ok(Requested::Reads(self.query_for(None, query).await?));
         }
         let request = Execute { statements: query.statements, transaction: query.transaction };
         let (executed, index) =

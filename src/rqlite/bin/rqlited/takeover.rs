@@ -58,7 +58,7 @@ pub fn check(config: &Config) -> ExitCode {
         }
         let bytes = try_data(world, config, &survey).await?;
         lock?;
-        check_writable(path, &["wsnapshots", "rsnapshots", "wal-staging", "raft", "cdc", "extensions"])?;
+        check_writable(path, &["wsnapshots", "rsnapshots", "wal-staging", "raft", "cdc", "metrics", "extensions"])?;
         rebuild::check_space(world, &survey, path)?;
         node::check_ports(world, config).await?;
         let cluster = &config.cluster;

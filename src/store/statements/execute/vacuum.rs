@@ -97,7 +97,7 @@ impl Executor {
                     let is_compact =
                         vacuumed.free == 0 || round > 0 && vacuumed.free < vacuumed.pages / PAGES_PER_FREE_PAGE;
                     if is_compact {
-                        return Ok(Some((self.vacuumed(began).await, last)));
+                        return Ok(Some((self.vacuumed(began), last)));
                     }
                     break;
                 }
@@ -107,7 +107,7 @@ impl Executor {
                 }
             }
         }
-        Ok(Some((self.vacuumed(began).await, last)))
+        Ok(Some((self.vacuumed(began), last)))
     }
 
     fn timed_out(&self) -> (Executed, u64) {
@@ -117,13 +117,10 @@ impl Executor {
     }
 
     /// Returns the result that the client would get from SQLite's own VACUUM.
-    async fn vacuumed(&self, began: Instant) -> Executed {
+    fn vacuumed(&self, began: Instant) -> Executed {
         self.core.world.chaos.note(Event::VacuumDoneInParts);
         self.core.metrics.db.executions.increment();
-        let mut result = self.core.raft.machine.call(|machine| machine.last_written()).await;
-        if let StatementResult::Write { elapsed, .. } = &mut result {
-            *elapsed = began.elapsed();
-        }
+        let result = StatementResult::Write { last_insert_id: 0, rows_affected: 0, elapsed: began.elapsed() };
         Executed { results: vec![result], changed: true, ..Executed::default() }
     }
 }
