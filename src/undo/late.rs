@@ -16,7 +16,7 @@ use super::plan::Plan;
 use super::schema::Table;
 use super::search::Search;
 use super::states::{Deletions, NOW, PLANNED, States};
-use super::watched::WatchedTable;
+use super::watched::Watched;
 use super::{Error, Planner, Report, Result, all, numbered};
 use rqlite_db::past::DatabaseFile;
 
@@ -31,9 +31,9 @@ pub struct Findings {
 }
 
 impl Findings {
-    /// Returns the tables in which the plan relies on values not having been [rewritten](super::rewrites).
-    pub fn watched_tables(&self, states: &States) -> Result<Vec<WatchedTable>> {
-        WatchedTable::among(states, &self.pairs)
+    /// Returns what the plan relies on not having been [rewritten](super::rewrites).
+    pub fn watched(&self, states: &States, is_narrowed: bool) -> Result<Watched> {
+        Watched::among(states, &self.pairs, &self.searches, is_narrowed)
     }
 }
 

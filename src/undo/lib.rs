@@ -84,7 +84,7 @@ pub use rewrites::ReplayedWrite;
 use rqlite_db::SqlError;
 use search::Search;
 pub use states::{Deletions, StateFiles, States, StopGuard};
-pub use watched::WatchedTable;
+pub use watched::Watched;
 
 /// Number of trials after which all rows of a table are kept, if SQLite still rejects some of them for a constraint.
 const TRIALS_MAX: usize = 8;

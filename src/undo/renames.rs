@@ -14,7 +14,7 @@ pub struct Renames(BTreeMap<String, Earlier>);
 struct Earlier {
     /// The other names that the table has had.
     names: BTreeSet<String>,
-    /// The first name of each renamed column, by its present name.
+    /// The first name of each renamed column, by its present name. It is empty for a column that was added.
     columns: BTreeMap<String, String>,
 }
 
@@ -49,13 +49,21 @@ impl Renames {
         changes
     }
 
+    /// Returns the columns that have got their name since the replay has begun, each after the name of its table.
+    pub fn new_columns(&self) -> Vec<[String; 2]> {
+        let columns = self.0.iter().flat_map(|(table, earlier)| earlier.columns.keys().map(move |name| [table, name]));
+        columns.map(|names| names.map(String::clone)).collect()
+    }
+
     fn alter(&mut self, old: Definition, new: Definition) {
         let mut earlier = self.0.get(&old.name).cloned().unwrap_or_default();
         // With another number of columns, one was added or dropped, and none was renamed.
-        if old.columns.len() == new.columns.len() {
-            let first_names = old.columns.into_iter().map(|name| earlier.columns.get(&name).cloned().unwrap_or(name));
-            earlier.columns = new.columns.into_iter().zip(first_names).filter(|(now, first)| now != first).collect();
-        }
+        let is_rename = old.columns.len() == new.columns.len();
+        let first_name = |(at, name): (usize, &String)| {
+            let last = if is_rename { Some(&old.columns[at]) } else { old.columns.iter().find(|old| *old == name) };
+            (name.clone(), last.map(|last| earlier.columns.get(last).unwrap_or(last).clone()).unwrap_or_default())
+        };
+        earlier.columns = new.columns.iter().enumerate().map(first_name).filter(|(now, first)| now != first).collect();
         // The old name keeps its entry, because an undo may swap two names in one statement.
         earlier.names.insert(old.name);
         earlier.names.remove(&new.name);

@@ -4,9 +4,10 @@
 //! The findings are in a scratch database of their own, because they outlast an attempt at the undo:
 //!
 //! ```text
-//! changed(row, name, write, is_own, count)   the transactions that have changed the column `name` of a row have a positive
-//!                                            count (see `watched`). `REPLACE` with the same values counts 0
-//! rewritten(row, name)                       the values that were last changed by another write than the undone ones
+//! changed(row, name, write, is_own, count)   the transactions that have changed the column `name` of a row have another
+//!                                            count than 0 (see `watched`). `REPLACE` with the same values counts 0
+//! rewritten(row, name)                       the values that were last changed by another write than the undone ones. An
+//!                                            empty `name` stands for all columns, and a table's name for all its rows
 //! refusal(why)                               why no part of the undo is possible
 //! selected(…)                                see `interruptions`
 //! ```
@@ -15,7 +16,7 @@ use std::path::Path;
 
 use super::schema::Table;
 use super::states::{NOW, States};
-use super::{Error, Result, fingerprint};
+use super::{Error, Result, fingerprint, list};
 use rqlite_base::sql::literal;
 use rqlite_base::world::Open;
 
@@ -73,7 +74,7 @@ impl States {
             return Err(Error::Refused(why));
         }
         // With `max`, SQLite takes `is_own` from the last write.
-        let last = format!("SELECT row,name,is_own,max(write) FROM {LATER}.changed WHERE count>0 GROUP BY row,name");
+        let last = format!("SELECT row,name,is_own,max(write) FROM {LATER}.changed WHERE count<>0 GROUP BY row,name");
         let has_more = self
             .run(&format!("INSERT OR IGNORE INTO {LATER}.rewritten SELECT row,name FROM ({last}) WHERE NOT is_own"))?
             > 0;
@@ -86,21 +87,25 @@ impl States {
         if !self.has_rewrites {
             return "FALSE".into();
         }
-        let column = name.map_or(String::new(), |name| format!(" AND r.name={}", literal(name)));
-        format!("EXISTS(SELECT 1 FROM {LATER}.rewritten r WHERE r.row={}{column})", self.identity(table))
-    }
-
-    /// Returns the expression that identifies the row `n` of `table` in every state since the write.
-    pub(super) fn identity(&self, table: &Table) -> String {
-        let key = table.key.iter().map(|part| part.of("n"));
-        let is_placed = if table.key.is_empty() { "TRUE".into() } else { table.is_anonymous("n") };
-        let place = table.place.iter().map(|part| format!("iif({is_placed},{},NULL)", part.of("n")));
-        let by_key = fingerprint::of([literal(&table.name)].into_iter().chain(key).chain(place));
-        if !(self.may_have_other_rowids && table.hides_rowid) {
-            return by_key;
+        let column = name.map_or(String::new(), |name| format!(" AND r.name IN ('',{})", literal(name)));
+        let mut by_key = identity_by_key(table);
+        let mut by_values = "NULL".into();
+        if table.hides_rowid {
+            let is_anonymous = table.is_anonymous("n");
+            by_values = format!("iif({is_anonymous},{},NULL)", identity_by_values(table, table.values("n")));
+            by_key = format!("iif({is_anonymous} AND {},NULL,{by_key})", self.may_have_other_rowids);
         }
-        format!("iif({},{},{by_key})", table.is_anonymous("n"), identity_by_values(table, table.values("n")))
+        let rows = list([literal(&table.name), by_key, by_values]);
+        format!("EXISTS(SELECT 1 FROM {LATER}.rewritten r WHERE r.row IN ({rows}){column})")
     }
+}
+
+/// Returns the expression that identifies the row `n` of `table` by its key, or else by its place.
+pub(super) fn identity_by_key(table: &Table) -> String {
+    let key = table.key.iter().map(|part| part.of("n"));
+    let is_placed = if table.key.is_empty() { "TRUE".into() } else { table.is_anonymous("n") };
+    let place = table.place.iter().map(|part| format!("iif({is_placed},{},NULL)", part.of("n")));
+    fingerprint::of([literal(&table.name)].into_iter().chain(key).chain(place))
 }
 
 /// Returns the expression that identifies a row without a key, whose rowid may have changed, by its `values`.

@@ -13,6 +13,7 @@ use rusqlite::{Rows, ffi};
 use super::fate::{Fate, STAYS};
 use super::pairs::{Pair, Way};
 use super::plan::Plan;
+use super::rewrites::LATER;
 use super::schema::{Object, Table, column};
 use super::states::{BEFORE, NOW, State, States};
 use super::{Error, Planner, Result, list, numbered};
@@ -38,6 +39,12 @@ fn refusal(index: &str, why: &str) -> Error {
 }
 
 impl Search {
+    /// Returns the scratch table of the documents that the write has changed, if they are reverted one by one, and no table
+    /// has their texts.
+    pub(super) fn own_documents(&self) -> Option<&str> {
+        self.documents.get().filter(|_| self.feeders.is_empty()).map(|[written, _]| written.as_str())
+    }
+
     fn name_in_plan(&self, kind: &str) -> String {
         format!("{kind}_{}", self.number)
     }
@@ -313,6 +320,11 @@ impl Planner<'_> {
             }
             let written = states.differing_documents(search, [BEFORE, states.after])?;
             let later = states.differing_documents(search, [states.after, NOW])?;
+            if states.has_rewrites {
+                let rewritten =
+                    format!("{LATER}.rewritten WHERE name={} AND typeof(row)='integer'", literal(&search.name));
+                states.run(&format!("INSERT OR IGNORE INTO {later} SELECT row FROM {rewritten}"))?;
+            }
             search.documents.get_or_init(|| [written, later]);
         }
         Ok(search.documents.get().expect("they were just found"))

@@ -689,7 +689,7 @@ fn a_value_that_is_rewritten_while_the_undo_is_planned_stays() {
         (ReplayedWrite { number, is_own: false, is_in_range: false }, change)
     };
     let later = [update(1, row(1), row(0)), update(2, row(0), row(1))];
-    WatchedTable::note(&findings.watched_tables(&states).unwrap(), &states, &later).unwrap();
+    findings.watched(&states, false).unwrap().note(&states, &later).unwrap();
     assert!(states.find_rewrites().unwrap());
     let settled = settle(&mut states, findings, &plan, fixture.present().0, fixture.deletions).unwrap();
     let Settled::Revised(report, Some(settlement)) = settled else { panic!("it isn't revised") };

@@ -112,9 +112,12 @@ fn a_value_is_followed_into_virtual_tables_and_through_renames_and_vacuums() {
     let (away, back) = ("UPDATE t SET v = 5 WHERE id = 2", "UPDATE t SET v = 9 WHERE id = 2");
     let as_u = "ALTER TABLE t RENAME TO u; UPDATE u SET v = 5; UPDATE u SET v = 9; ALTER TABLE u RENAME TO t";
     let as_w = "ALTER TABLE t RENAME v TO w; UPDATE t SET w = 5; UPDATE t SET w = 9; ALTER TABLE t RENAME w TO v";
+    let rebuild =
+        "CREATE TABLE n(id INTEGER PRIMARY KEY, other, v); INSERT INTO n SELECT id, other, iif(v = 5, 9, v) FROM t;
+        DROP TABLE t; ALTER TABLE n RENAME TO t";
     let neighbour = "UPDATE t SET v = 4 WHERE id = 3";
     // The table, the writes after `back`, and whether its undo has a conflict.
-    let histories: [(&str, &[&str], bool); 15] = [
+    let histories: [(&str, &[&str], bool); 18] = [
         (fts, &[away, back], true),
         (fts, &[back, neighbour, "UPDATE t SET other = 1"], false),
         (fts, &["BEGIN; UPDATE t SET v = 5; ROLLBACK"], false),
@@ -127,12 +130,15 @@ fn a_value_is_followed_into_virtual_tables_and_through_renames_and_vacuums() {
         (keyless, &["VACUUM", back, neighbour], false),
         (keyed, &[as_u], true),
         (keyed, &[as_w], true),
+        (keyed, &["ALTER TABLE t RENAME v TO old; ALTER TABLE t ADD v DEFAULT 9"], true),
+        (keyed, &["ALTER TABLE t ADD new DEFAULT 9"], false),
+        (keyed, &[away, rebuild], true),
         (
             keyed,
             &["ALTER TABLE t RENAME v TO w", "UPDATE t SET w = 5", "UPDATE t SET w = 9", "ALTER TABLE t RENAME w TO v"],
             true,
         ),
-        (keyed, &["ALTER TABLE t RENAME TO u; UPDATE u SET other = 1; ALTER TABLE u RENAME TO t"], false),
+        (keyed, &["ALTER TABLE t RENAME TO u; UPDATE u SET other = 1 WHERE id = 2; ALTER TABLE u RENAME TO t"], false),
         (
             keyed,
             &["BEGIN; ALTER TABLE t RENAME TO u; ROLLBACK; CREATE TABLE u AS SELECT * FROM t; UPDATE u SET v = 9"],
@@ -148,6 +154,32 @@ fn a_value_is_followed_into_virtual_tables_and_through_renames_and_vacuums() {
         assert_eq!(undone.is_err(), is_conflict, "{table} {later:?}: {undone:?}");
         assert_eq!(value(&node, "SELECT count(*) FROM t WHERE v + 0 = 9") != 0, is_conflict, "{table} {later:?}");
     }
+}
+
+#[test]
+fn a_document_that_others_have_indexed_again_stays() {
+    let node = Node::started(&[]);
+    node.execute("CREATE VIRTUAL TABLE f USING fts5(a, content='', contentless_delete=1)");
+    for (rowid, other, stays) in [(1, 1, true), (2, 3, false)] {
+        let write = mistake(&node, &format!("INSERT INTO f(rowid, a) VALUES({rowid}, 'w{rowid}')"));
+        node.execute(&format!("DELETE FROM f WHERE rowid = {other}"));
+        node.execute(&format!("INSERT INTO f(rowid, a) VALUES({other}, 'w{other}')"));
+        assert_eq!(restore(&node, &format!("write={write}")).is_err(), stays);
+        assert_eq!(value(&node, &format!("SELECT count(*) FROM f('w{rowid}')")), u8::from(stays));
+    }
+}
+
+#[test]
+fn a_row_without_a_key_is_followed_through_a_vacuum_within_a_narrowed_range() {
+    let node = Node::started(&[]);
+    node.execute("CREATE TABLE t(k, v); INSERT INTO t VALUES(1, 0), (2, 0), (3, 0); DELETE FROM t WHERE k = 1");
+    let first = mistake(&node, "UPDATE t SET v = 1 WHERE k = 2 -- job");
+    for sql in ["UPDATE t SET v = 5 WHERE k = 2", "UPDATE t SET v = 1 WHERE k = 2", "VACUUM"] {
+        node.execute(sql);
+    }
+    let last = mistake(&node, "UPDATE t SET v = 1 WHERE k = 3 -- job");
+    restore(&node, &format!("write={first}..{last}&text=job&partial")).unwrap();
+    assert_eq!(value(&node, "SELECT group_concat(v) FROM t"), "1,0");
 }
 
 #[test]

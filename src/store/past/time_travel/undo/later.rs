@@ -15,12 +15,13 @@ use crate::past::course::{Course, Watch};
 use crate::past::time_travel::RECENT;
 use crate::past::watching::Watcher;
 use rqlite_base::world::Lane;
+use rqlite_db::capture::SCHEMA_TABLE;
 use rqlite_db::changes::Change;
 use rqlite_db::command::selection::Selection;
 use rqlite_db::command::undone::{RequestPosition, Undone, Writes};
 use rqlite_db::command::writes::{Origin, Write};
 use rqlite_db::temporary::TemporaryFile;
-use rqlite_undo::{self as undo, Findings, Renames, ReplayedWrite, States, WatchedTable};
+use rqlite_undo::{self as undo, Findings, Renames, ReplayedWrite, States, Watched};
 
 /// The entry with which a replay of the cluster's past goes on.
 #[derive(Clone, Debug, PartialEq)]
@@ -61,7 +62,7 @@ struct Progress {
 pub(super) struct OpenStates {
     pub states: States,
     pub findings: Option<Findings>,
-    pub watched: Vec<WatchedTable>,
+    pub watched: Watched,
     pub _held: Box<dyn Send>,
 }
 
@@ -125,7 +126,13 @@ impl Undo {
                 ))
             })?;
         }
-        lane.call(|open| open.as_mut().expect("the states are open").states.find_rewrites()).await
+        let new_columns = later.progress.lock().renames.new_columns();
+        let concluding = lane.call(move |open| {
+            let OpenStates { states, watched, .. } = open.as_mut().expect("the states are open");
+            watched.note_new_columns(states, &new_columns)?;
+            states.find_rewrites()
+        });
+        concluding.await
     }
 
     /// Like [`ArchivedPast::replay`], but prefers the recent past.
@@ -214,9 +221,12 @@ impl Noting {
                 progress.position = position;
                 progress.count += 1;
             }
-            let under_all_names = progress.renames.follow(change);
-            if let Some(Some(write)) = requests.writes.get(request) {
-                let write = ReplayedWrite { number: progress.count, ..*write };
+            let write = requests.writes.get(request).copied().flatten();
+            // The undo knows the names that its own writes have given.
+            let is_own_rename = change.table == SCHEMA_TABLE && write.is_some_and(|write| write.is_own);
+            let under_all_names = if is_own_rename { Vec::new() } else { progress.renames.follow(change) };
+            if let Some(write) = write {
+                let write = ReplayedWrite { number: progress.count, ..write };
                 attributed.extend(under_all_names.into_iter().map(|change| (write, change)));
             }
         }
@@ -232,7 +242,7 @@ impl Watcher for Noting {
             let noting = self.lane.call(move |open| {
                 let OpenStates { states, watched, .. } = open.as_ref().expect("the states are open");
                 states.explain(narrowed.map_or(Ok(()), |tables| states.note_interruptions(&tables, &noted)))?;
-                states.explain(WatchedTable::note(watched, states, &noted))
+                states.explain(watched.note(states, &noted))
             });
             noting.await.map_err(|error| Error::Refused(error.to_string()))
         })

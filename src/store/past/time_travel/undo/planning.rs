@@ -18,7 +18,7 @@ use rqlite_db::table_set::TableSet;
 use rqlite_db::temporary::TemporaryFile;
 use rqlite_raft::types::proto::AppliedUndo;
 use rqlite_raft::undos::FORGOTTEN;
-use rqlite_undo::{self as undo, Deletions, Proved, Report, Settled, StateFiles, States, StopGuard};
+use rqlite_undo::{self as undo, Deletions, Proved, Report, Settled, StateFiles, States, StopGuard, Watched};
 
 /// Number of entries that may be replayed under the write lock, without an attempt to catch up first.
 const BACKLOG_MAX: u64 = 100;
@@ -86,7 +86,7 @@ impl Undo {
                 let held = Box::new((directory, rewrites, permit));
                 let mut states = States::open(files, handle)?;
                 let findings_hold = states.keep_rewrites_in(held.1.path())?;
-                *open = Some(OpenStates { states, findings: None, watched: Vec::new(), _held: held });
+                *open = Some(OpenStates { states, findings: None, watched: Watched::default(), _held: held });
                 Ok::<_, undo::Error>(findings_hold)
             });
             if !opening.await? {
@@ -201,7 +201,8 @@ impl Settler {
                 None => undo::prove(states, &step.tables),
             };
             let Proved { report, plan, findings: found } = states.explain(proved)?;
-            *watched = found.as_ref().map(|found| found.watched_tables(states)).transpose()?.unwrap_or_default();
+            let is_narrowed = step.before.narrowed.is_some();
+            *watched = found.as_ref().map(|found| found.watched(states, is_narrowed)).transpose()?.unwrap_or_default();
             let watches = !watched.is_empty() || found.is_some() && step.has_interruptions();
             *findings = found;
             Ok::<_, undo::Error>((step.before.with_kept(report), plan, watches))
