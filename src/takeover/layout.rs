@@ -20,6 +20,9 @@ const QUARANTINE: &str = "raft/quarantine.json";
 /// rqlite writes this file at a graceful stop, since v10.11.0.
 const SAMPLES: &str = "metrics/samples.gob.gz";
 
+/// The `Version` in a snapshot's `meta.json`.
+const SNAPSHOT_VERSION: u64 = 1;
+
 /// The keys of the JSON files, at any depth.
 const CHECKSUM_KEYS: &[&str] = &["crc", "disabled", "type"];
 const CLEAN_SNAPSHOT_KEYS: &[&str] = &["crc32", "index", "mod_time", "size", "term"];
@@ -41,8 +44,8 @@ const META_KEYS: &[&str] = &[
 const SCRATCH: [&str; 4] = ["rqlite-backup-", "rqlite-boot-", "rqlite-restore-", "rqlite-vacuum-"];
 
 /// Endings of the files that an operator keeps in a data directory: logs, notes, scripts and keys.
-const OF_OPERATOR: [&str; 12] =
-    [".conf", ".crt", ".env", ".key", ".log", ".md", ".pem", ".pid", ".sh", ".txt", ".yaml", ".yml"];
+const OF_OPERATOR: [&str; 14] =
+    [".conf", ".crt", ".env", ".key", ".log", ".md", ".out", ".pem", ".pid", ".sh", ".txt", ".yaml", ".yml", "README"];
 
 /// The kinds of rqlite's directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -109,7 +112,11 @@ fn check_folder(disk: &dyn Disk, directory: &Path, folder: Folder) -> Result<(),
         match kind(folder, &name) {
             Kind::Folder(inner) => check_folder(disk, &path, inner)?,
             Kind::Json(keys) => {
-                if let Some(key) = unknown_key(&json(disk, &path)?, keys) {
+                let content = json(disk, &path)?;
+                if let Some(version) = content.get("Version").filter(|version| **version != SNAPSHOT_VERSION) {
+                    return Err(Error::unknown(&path, format!("it has the unknown version {version}")));
+                }
+                if let Some(key) = unknown_key(&content, keys) {
                     return Err(Error::unknown(&path, format!("it has the unknown field \"{}\"", escape::line(key))));
                 }
             }
@@ -142,7 +149,7 @@ fn kind(folder: Folder, name: &str) -> Kind {
         (Folder::Data, _) if SCRATCH.iter().any(|start| name.starts_with(start)) => Kind::Other,
         // These are ours, from this takeover or from one that was undone.
         (Folder::Data, _) if ["LOCK", "takeover", "tmp"].contains(&name) || name.starts_with("rqlited.") => Kind::Other,
-        (Folder::Data, _) if ends_with_any(&OF_OPERATOR) => Kind::Other,
+        (Folder::Data, _) if ends_with_any(&OF_OPERATOR) || name.contains(".log.") => Kind::Other,
 
         (Folder::Snapshots, "FULL_NEEDED" | snapshot::MERGE_PLAN) => Kind::Other,
         (Folder::Snapshots, _) => match name.split_once('.') {
@@ -197,6 +204,8 @@ mod tests {
             "wsnapshots/lost+found",
             ".nfs0001",
             "rqlite.log",
+            "rqlite.log.2.gz",
+            "nohup.out",
             "rqlited.1/node.json",
             "rqlite-boot-123",
             "raft/README",

@@ -136,7 +136,7 @@ impl<'a> Trials<'a> {
         let rules: BTreeSet<_> = guesses.iter().flat_map(Guess::open_rules).collect();
         let rules: Vec<_> = rules.iter().map(ToString::to_string).collect();
         Ok(Verdict::Open(format!(
-            "the log has {}, whose effect depends on the release of rqlite. db.sqlite may lack the last writes",
+            "the log has {}, whose effect depends on the release of rqlite. db.sqlite is missing, or may lack the last writes",
             rules.join(", and ")
         )))
     }

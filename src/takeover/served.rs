@@ -49,7 +49,7 @@ struct Record {
 }
 
 impl Served {
-    /// Finds the files in rqlite's data directory. Fails with [`Error::Damaged`] if the main file is missing.
+    /// Finds the files in rqlite's data directory. Fails with [`Error::Damaged`] if the main file is missing or empty.
     pub(crate) fn find(disk: &dyn Disk, directory: &Path) -> Result<Self, Error> {
         let path = directory.join(NAME);
         let record = directory.join("clean_snapshot");
@@ -57,6 +57,10 @@ impl Served {
         let has_wal = disk.exists(&wal).map_err(Error::io(&wal))?;
         let wal = has_wal.then(|| Part::new(disk, wal, None)).transpose()?.filter(|wal| wal.bytes > 0);
         let main = Part::new(disk, path, None)?;
+        // SQLite would take it for a database without tables, but rqlite's always has a page.
+        if main.bytes == 0 {
+            return Err(Error::damaged(&main.path, "it is empty"));
+        }
         let (whole, pages) = checksums(disk, &main)?;
         let record = read_small(disk, &record).map_err(Error::io(&record))?;
         let record = record.and_then(|bytes| serde_json::from_slice::<Record>(&bytes).ok());
