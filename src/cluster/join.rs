@@ -63,9 +63,9 @@ pub(crate) struct Joining {
 /// Why this node could not join a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum Failed {
-    /// All attempts have failed.
-    #[error("failed to join cluster")]
-    Attempts,
+    /// All attempts have failed, and the last one was refused for this reason.
+    #[error("failed to join cluster: {0}")]
+    Refused(String),
     /// All attempts have failed, and the last one reached no leader.
     #[error("failed to join cluster")]
     Unreachable,
@@ -78,7 +78,7 @@ pub enum Failed {
 #[derive(PartialEq)]
 enum RoundOutcome {
     Joined,
-    Refused,
+    Refused(String),
     Unreachable,
 }
 
@@ -122,12 +122,12 @@ impl Joining {
 
     /// Tries to join through one of the nodes at `addresses`, in several rounds.
     pub(crate) async fn run(&self, client: &Client, addresses: &[String]) -> Result<(), Failed> {
-        let mut failed = Failed::Attempts;
+        let mut failed = Failed::Unreachable;
         for attempt in 1..=self.attempts {
             let absence = if attempt < self.attempts { Absence::Likely } else { Absence::Fatal };
             failed = match self.ask_all(client, addresses, absence).await? {
                 RoundOutcome::Joined => return Ok(()),
-                RoundOutcome::Refused => Failed::Attempts,
+                RoundOutcome::Refused(why) => Failed::Refused(why),
                 RoundOutcome::Unreachable => Failed::Unreachable,
             };
             if attempt < self.attempts {
@@ -169,7 +169,7 @@ impl Joining {
                         _ => "",
                     };
                     if !is_unreachable(&error) {
-                        round = RoundOutcome::Refused;
+                        round = RoundOutcome::Refused(format!("{error}{hint}"));
                     }
                     let text = format!("failed to join via node at {address}: {error}{hint}");
                     match absence {

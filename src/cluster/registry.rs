@@ -122,7 +122,7 @@ impl Registry {
                 // earlier run, but stopped before it had formed the cluster.
                 Ok(Some(leader)) if leader.instance == ours.instance && joining.join.voter => break,
                 Ok(Some(leader)) => match joining.run(client, &[leader.addr]).await {
-                    Err(Failed::Attempts | Failed::Unreachable) => {
+                    Err(Failed::Refused(_) | Failed::Unreachable) => {
                         sleep(Duration::from_secs(1)).await;
                         continue;
                     }

@@ -29,9 +29,7 @@ impl NodeError {
             _ if message.starts_with(phrases::DIAL_FAILED) => Self::NoLeader,
             _ if message.contains(phrases::WRITE_IN_QUERY) => Self::WriteInQuery,
             _ if message.contains(&format!("writable_schema {}", phrases::PRAGMA_REFUSED)) => Self::WritableSchema,
-            _ if message.ends_with(" may not be modified") && !message.contains("table sqlite_") => {
-                Self::WritableSchema
-            }
+            _ if message.contains(" may not be modified") && !message.contains("table sqlite_") => Self::WritableSchema,
             _ if message.contains("syntax error") => Self::Syntax,
             _ => Self::Other,
         }
@@ -72,7 +70,7 @@ mod tests {
             ("no such table: leader not found", NodeError::Other),
             ("disallowed pragma", NodeError::DisallowedPragma),
             ("PRAGMA writable_schema is refused: it would change a single node", NodeError::WritableSchema),
-            ("table f_data may not be modified", NodeError::WritableSchema),
+            ("table f_data may not be modified in statement 2", NodeError::WritableSchema),
             ("attempt to change database via query operation", NodeError::WriteInQuery),
             ("near \"SELEKT\": syntax error", NodeError::Syntax),
         ] {

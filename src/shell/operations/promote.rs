@@ -38,7 +38,12 @@ pub(crate) async fn promote(session: &mut Session, argument: Option<&str>) -> Re
         id => return change_role(session, "promote", id).await,
     };
     session.refuse_in_transaction(".promote")?;
-    let Promotion { set_aside: others, standby } = send(session, &format!("{path}&dry_run")).await?;
+    let Promotion { set_aside: others, standby } = match send(session, &format!("{path}&dry_run")).await {
+        Err(Error::Response(why)) if why.ends_with("runs without -auto-backup") => {
+            return Err(Error::Response(format!("{why}; to make a read replica a voter, type .promote NODEID")));
+        }
+        preview => preview?,
+    };
     if let Some(preview) = standby {
         return promote_standby(session, path, &preview).await;
     }
