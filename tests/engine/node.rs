@@ -163,7 +163,7 @@ impl Node {
 
     /// The digest of all results and of the whole database file.
     pub fn digest(&mut self) -> Digest {
-        let inspect = Inspect { first: 1, bytes: u32::MAX };
+        let inspect = Inspect { first: 1, bytes: u32::MAX, erases_free_pages: false };
         self.apply(Command { kind: Some(Kind::Inspect(inspect)), ..Command::default() });
         self.machine().applied().digest.expect("the digest has begun")
     }

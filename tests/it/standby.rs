@@ -5,6 +5,7 @@ use serde_json::json;
 use tempfile::{TempDir, tempdir};
 
 use crate::extensions;
+use crate::undo::mistake;
 
 /// Returns a store, its production with the table `t`, and a standby.
 fn begin() -> (TempDir, Node, Node) {
@@ -100,4 +101,25 @@ fn a_flag_alone_changes_no_role() {
         node.spawn();
         assert!(!node.wait().success() && node.log().contains(why), "{}", node.log());
     }
+}
+
+/// Its base backup has zeros where production's file still has the dropped rows.
+#[test]
+fn free_pages_do_not_make_it_differ_from_production() {
+    let store = tempdir().unwrap();
+    let path = store.path().to_str().unwrap();
+    let mut production = Node::started(&[]);
+    production.execute("CREATE TABLE t(a); CREATE TABLE gone AS SELECT randomblob(100000); DROP TABLE gone");
+    production.stop();
+    production.set_flags(&["-backup", path]);
+    production.start();
+    assert_eq!(production.post("/auto-backup", "").status, 200);
+    let standby = Node::started(&["-follow", path]);
+    assert_eq!(production.post("/attest", "").status, 200);
+    let last = mistake(&production, "INSERT INTO t VALUES(1)").as_u64();
+    assert_eq!(production.post("/auto-backup", "").status, 200);
+    let differs = |node: &Node| node.log().contains("differs from production");
+    standby
+        .wait_until(|node| differs(node) || get(node, "/status").json()["standby"]["checked_index"].as_u64() >= last);
+    assert!(!differs(&standby), "{}", standby.log());
 }

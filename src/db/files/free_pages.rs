@@ -12,7 +12,11 @@ use crate::writes::vacuum::file::FREE;
 use rqlite_base::world::lanes::check_cancelled;
 use rqlite_base::world::{Disk, Open};
 
-/// The free pages of a pinned file.
+/// The first format version in which base backups have empty free pages. A standby begins with a base backup, so the
+/// comparison of the nodes' files has to ignore that content from the same version on.
+pub const FORMAT_VERSION: u32 = 10;
+
+/// The free pages of a database file.
 #[derive(Default)]
 pub struct FreePages {
     /// All of them, counted from 1.
@@ -27,26 +31,32 @@ impl FreePages {
     /// keeps all pages. A list that is inconsistent could name pages with rows, so it counts as empty.
     pub fn of(pin: &FilePin) -> io::Result<Self> {
         pin.read_in_any_order();
-        let found = Self::read(pin);
+        let read = |number: u32, page: &mut [u8]| pin.read_at(page, u64::from(number - 1) * pin.page_size as u64);
+        let found = Self::read(pin.page_size, pin.size.checked_div(pin.page_size as u64).unwrap_or(0) as u32, read);
         pin.rewind();
         Ok(found?.unwrap_or_default())
     }
 
-    fn read(pin: &FilePin) -> io::Result<Option<Self>> {
-        let mut free = Self { page_size: pin.page_size, ..Self::default() };
-        if pin.size == 0 {
+    /// Reads the freelist of a file with so many `pages`, by their numbers. Returns `None` if it is inconsistent.
+    pub(crate) fn read<E>(
+        page_size: usize,
+        pages: u32,
+        mut read: impl FnMut(u32, &mut [u8]) -> Result<(), E>,
+    ) -> Result<Option<Self>, E> {
+        let mut free = Self { page_size, ..Self::default() };
+        if pages == 0 {
             return Ok(None);
         }
-        let possible = 2..=(pin.size / pin.page_size as u64) as u32;
-        let mut page = vec![0; pin.page_size];
-        pin.read_at(&mut page, 0)?;
+        let possible = 2..=pages;
+        let mut page = vec![0; page_size];
+        read(1, &mut page)?;
         let (mut trunk, count) = (number(&page, FREE), number(&page, FREE + 4));
         while trunk != 0 {
             if !possible.contains(&trunk) || !free.all.insert(trunk) {
                 return Ok(None);
             }
             free.trunks.insert(trunk);
-            pin.read_at(&mut page, u64::from(trunk - 1) * pin.page_size as u64)?;
+            read(trunk, &mut page)?;
             let Some(leaves) = page.get(8..list_end(&page)) else { return Ok(None) };
             if !leaves
                 .chunks(4)

@@ -412,6 +412,9 @@ pub struct Inspect {
     /// Total size of the pages, in bytes.
     #[prost(uint32, tag = "2")]
     pub bytes: u32,
+    /// Whether free pages count as empty, as they are in a base backup, and so on a standby. From format version 10 on.
+    #[prost(bool, tag = "3")]
+    pub erases_free_pages: bool,
 }
 /// Each node does a part of a VACUUM. From format version 3 on.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]

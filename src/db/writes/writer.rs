@@ -15,7 +15,8 @@ use crate::binding::extensions;
 use crate::binding::fault::{self, Failure, Fault};
 use crate::binding::statement::Statement;
 use crate::binding::value::StatementResult;
-use crate::command::{Limits, StreamState};
+use crate::command::{Inspect, Limits, StreamState};
+use crate::files::free_pages::FreePages;
 use crate::files::main_file::COUNTERS;
 use crate::reads::current::SchemaChanges;
 use crate::semantics::authorizer::seen;
@@ -216,10 +217,11 @@ impl Writer {
         u64::from(self.pages) * self.page_size
     }
 
-    /// Passes about `bytes` bytes of pages to `receive`, from page `first` on. The change counters in the first page
+    /// Passes the pages that `inspect` names to `receive`. The change counters in the first page
     /// are zeroed, because they differ from node to node. Returns the number of the next page, or `None` after the last
     /// page.
-    pub fn read_pages(&self, first: u32, bytes: u32, mut receive: impl FnMut(&[u8])) -> Result<Option<u32>, Fault> {
+    pub fn read_pages(&self, inspect: &Inspect, mut receive: impl FnMut(&[u8])) -> Result<Option<u32>, Fault> {
+        let Inspect { first, bytes, erases_free_pages } = *inspect;
         if first <= 1 {
             // This empties the page cache. A cached page would hide damage in the file, although readers would see that
             // damage.
@@ -227,6 +229,7 @@ impl Writer {
         }
         self.internal("BEGIN; SELECT 1 FROM sqlite_schema LIMIT 1")?;
         let mut page = Box::new([0; PAGE_BYTES_MAX]);
+        let free = if erases_free_pages { self.free_pages(&mut page)? } else { FreePages::default() };
         let mut left = bytes as usize;
         let mut next = None;
         for number in first.max(1).. {
@@ -237,6 +240,7 @@ impl Writer {
             if number == 1 {
                 COUNTERS.into_iter().for_each(|counter| page[counter].fill(0));
             }
+            free.erase(&mut page[..size], u64::from(number - 1) * size as u64);
             receive(&page[..size]);
             left = left.saturating_sub(size);
             if left == 0 {
@@ -246,6 +250,17 @@ impl Writer {
         }
         self.internal("COMMIT")?;
         Ok(next)
+    }
+
+    /// Reads the freelist within a read transaction.
+    fn free_pages(&self, buffer: &mut [u8; PAGE_BYTES_MAX]) -> Result<FreePages, Fault> {
+        let raw = &self.connection.raw;
+        let page_size = rusqlite::read_page(raw, 1, buffer).map_err(Fault::of)?;
+        let pages = self.connection.pragma("page_count").map_err(Fault::of)?.unwrap_or_default() as u32;
+        let read = |number: u32, page: &mut [u8]| {
+            rusqlite::read_page(raw, number, buffer).map(|_| page.copy_from_slice(&buffer[..page_size]))
+        };
+        Ok(FreePages::read(page_size, pages, read).map_err(Fault::of)?.unwrap_or_default())
     }
 
     /// Prepares the connection for a request.

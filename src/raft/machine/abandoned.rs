@@ -237,7 +237,8 @@ mod tests {
             if is_damaged {
                 node.abandon();
             }
-            node.apply(entry(2, Kind::Inspect(Inspect { first: 1, bytes: 4096 })), false).unwrap();
+            node.apply(entry(2, Kind::Inspect(Inspect { first: 1, bytes: 4096, erases_free_pages: true })), false)
+                .unwrap();
             node.apply(entry(3, Kind::Restore(Restore { attempt: 1, ..Restore::default() })), false).unwrap();
             assert!(node.condition().is_current());
             [1, 2, 3].map(|index| node.attestation.first_from(index).filter(|mark| mark.index == index))

@@ -290,7 +290,7 @@ impl Machine {
     fn inspect(&mut self, inspect: &Inspect) -> Result<Response, Fault> {
         let Some(mut digest) = self.applied.digest else { return Ok(Response::Inspected(None)) };
         let page = |page: &[u8]| digest = attestation::with_page(&digest, page);
-        let next = self.database.writer().read_pages(inspect.first, inspect.bytes, page)?;
+        let next = self.database.writer().read_pages(inspect, page)?;
         self.applied.digest = Some(digest);
         Ok(Response::Inspected(next))
     }

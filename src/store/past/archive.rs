@@ -31,7 +31,7 @@ use crate::transfers::backup::{self, Backups, DatabaseState};
 use rqlite_base::version;
 use rqlite_base::world::{Lane, UnixTime};
 use rqlite_db::command::{Kind, Saved, Settings, for_archive};
-use rqlite_db::free_pages::FreePages;
+use rqlite_db::free_pages::{self, FreePages};
 use rqlite_db::past::{Changes, RecentPast};
 use rqlite_db::pin::RunningBackup;
 use rqlite_raft::applied::{Applied, Times};
@@ -478,7 +478,9 @@ impl Archive {
         let page_count = (pin.size / u64::from(page_size)) as u32;
         let listed = pin.clone();
         let listing = Lane::background(&*self.core.world.lanes, "backup", ());
-        let free = listing.call(move |()| FreePages::of(&listed)).await.map_err(Error::io("reading the freelist"))?;
+        let erases = applied.format_version >= free_pages::FORMAT_VERSION;
+        let list = move |_: &mut ()| if erases { FreePages::of(&listed) } else { Ok(FreePages::default()) };
+        let free = listing.call(list).await.map_err(Error::io("reading the freelist"))?;
         // A page becomes free without being written.
         changes.pages.iter_mut().for_each(|pages| pages.extend(free.all.iter()));
         let read_page: ReadPage = Box::new(move |number, page| {

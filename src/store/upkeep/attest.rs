@@ -28,6 +28,7 @@ use crate::{Error, Store};
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::UnixTime;
 use rqlite_db::command::{Distrust, DutyRecord, Inspect, Kind};
+use rqlite_db::free_pages;
 use rqlite_raft::attestation::{Attestation, Digest, Findings, IndexedDigest};
 use rqlite_raft::consensus::Proposed;
 use rqlite_raft::machine::Response;
@@ -217,7 +218,8 @@ impl Attester {
         for _ in 0..pieces {
             let Some(first) = next else { break };
             let began = Instant::now();
-            let inspect = Kind::Inspect(Inspect { first, bytes: INSPECT_BYTES });
+            let erases_free_pages = self.core.observed.get().applied.format_version >= free_pages::FORMAT_VERSION;
+            let inspect = Kind::Inspect(Inspect { first, bytes: INSPECT_BYTES, erases_free_pages });
             let Proposed { index, response } = self.proposer.propose(inspect).await?;
             let Response::Inspected(then) = response else { return Err(Error::LeadershipLost) };
             next = then;
