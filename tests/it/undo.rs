@@ -172,14 +172,14 @@ fn a_document_that_others_have_indexed_again_stays() {
 #[test]
 fn a_row_without_a_key_is_followed_through_a_vacuum_within_a_narrowed_range() {
     let node = Node::started(&[]);
-    node.execute("CREATE TABLE t(k, v); INSERT INTO t VALUES(1, 0), (2, 0), (3, 0); DELETE FROM t WHERE k = 1");
+    node.execute("CREATE TABLE t(k, v); INSERT INTO t VALUES(1, 0), (2, 0), (3, 0), (4, 0); DELETE FROM t WHERE k = 1");
     let first = mistake(&node, "UPDATE t SET v = 1 WHERE k = 2 -- job");
     for sql in ["UPDATE t SET v = 5 WHERE k = 2", "UPDATE t SET v = 1 WHERE k = 2", "VACUUM"] {
         node.execute(sql);
     }
-    let last = mistake(&node, "UPDATE t SET v = 1 WHERE k = 3 -- job");
+    let last = mistake(&node, "UPDATE t SET v = 1 WHERE k = 4 -- job");
     restore(&node, &format!("write={first}..{last}&text=job&partial")).unwrap();
-    assert_eq!(value(&node, "SELECT group_concat(v) FROM t"), "1,0");
+    assert_eq!(value(&node, "SELECT group_concat(v) FROM t"), "1,0,0");
 }
 
 #[test]
