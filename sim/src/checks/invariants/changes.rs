@@ -107,6 +107,8 @@ fn as_json(value: ValueRef<'_>) -> Value {
     match value {
         ValueRef::Null => Value::Null,
         ValueRef::Integer(integer) => json!(integer),
+        ValueRef::Real(f64::INFINITY) => json!("Infinity"),
+        ValueRef::Real(f64::NEG_INFINITY) => json!("-Infinity"),
         ValueRef::Real(real) => json!(real),
         ValueRef::Text(text) => json!(String::from_utf8_lossy(text)),
         ValueRef::Blob(blob) => json!(STANDARD.encode(blob)),
