@@ -47,9 +47,12 @@ fn upgrade_and_roll_back(old: &Path, current: &Path, stop: Stop) {
     for at in [3, 1, 0] {
         cluster.step(&format!("node {} goes back", at + 1), |cluster| cluster.restart(at, old));
     }
+    // The check compares dumps, whose form depends on the release.
+    cluster.step("the standby goes back", |cluster| cluster.restart_standby(old));
     cluster.check();
     assert_eq!(cluster.format_version(0), old_format_version, "node 3 has never run the current version");
 
+    cluster.step("upgrade the standby", |cluster| cluster.restart_standby(current));
     for at in [2, 0, 3, 1] {
         cluster.step(&format!("upgrade node {}", at + 1), |cluster| cluster.restart(at, current));
     }
