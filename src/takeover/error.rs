@@ -26,7 +26,7 @@ pub enum Error {
         "cannot take over rqlite's data: {0}, and nothing shows which is right. Check that this node has the -fk, the extensions and \
          the time zone that rqlite had. Then choose: `-takeover-from file` takes db.sqlite, which is what clients last saw on this \
          node, but may lack the last writes if rqlite was killed; `-takeover-from log` takes the replay. rqlite's files are unchanged. \
-         {BY_BACKUP}"
+         Copy them before you start rqlite again: before v10.10, its own replay can lose writes that use random keys. {BY_BACKUP}"
     )]
     Undecided(String),
     /// The takeover is refused for another reason. The string includes the remedy.
