@@ -14,7 +14,7 @@ use super::fate::Fate;
 use super::locate::Scope;
 use super::pairs::{Pair, Way};
 use super::schema::{Table, column};
-use super::states::NOW;
+use super::states::{NOW, States};
 use super::{Planner, Result, all, fingerprint, list};
 
 /// Maximum number of arguments in one call of `concat()`.
@@ -80,6 +80,27 @@ impl Pair {
     /// Returns the position in `table` of the old column at `position`.
     fn position_in(&self, table: &Table, position: usize) -> Option<usize> {
         if self.way == Way::Rebuild { table.position(&self.table().columns[position]) } else { Some(position) }
+    }
+}
+
+impl States {
+    /// Whether SQLite may give the rowid of a deleted row of this table to a new one.
+    pub(super) fn reuses_rowids(&self, now: &Table) -> bool {
+        now.has_rowid && !self.schema(NOW).table(&now.name).is_some_and(|table| table.mentions("autoincrement"))
+    }
+
+    /// Returns the condition that no row with a higher rowid than the row `n` has stayed unchanged since the write.
+    pub(super) fn is_among_the_last(&self, after: &Table, now: &Table) -> Result<String> {
+        let last_unchanged: Option<i64> = self.value(&format!(
+            "SELECT (SELECT {} FROM {} a CROSS JOIN {} n ON {} WHERE {}={} ORDER BY 1 DESC LIMIT 1)",
+            after.place("a"),
+            after.path(),
+            now.path(),
+            now.is_beside("n", after, "a"),
+            after.print("a"),
+            now.print("n")
+        ))?;
+        Ok(last_unchanged.map_or("TRUE".into(), |last| format!("{}>{last}", now.place("n"))))
     }
 }
 
@@ -162,22 +183,12 @@ impl Planner<'_> {
     /// shows that it is still the same row.
     fn may_be_another(&self, after: &Table, now: &Table, rows: &str) -> Result<Option<String>> {
         let states = self.states;
-        let is_counted = states.schema(NOW).table(&now.name).is_some_and(|table| table.mentions("autoincrement"));
-        let is_possible = now.has_rowid && !is_counted && states.files.deletions.since.may_contain(&now.name);
+        let is_possible = states.reuses_rowids(now) && states.files.deletions.since.may_contain(&now.name);
         if !is_possible || !states.exists(&format!("main.change w WHERE {rows}"))? {
             return Ok(None);
         }
-        let last_unchanged: Option<i64> = states.value(&format!(
-            "SELECT (SELECT {} FROM {} a CROSS JOIN {} n ON {} WHERE {}={} ORDER BY 1 DESC LIMIT 1)",
-            after.place("a"),
-            after.path(),
-            now.path(),
-            now.is_beside("n", after, "a"),
-            after.print("a"),
-            now.print("n")
-        ))?;
         let has_only_rowid = if now.key.is_empty() { "TRUE".into() } else { now.is_anonymous("n") };
-        let is_later = last_unchanged.map_or("TRUE".into(), |last| format!("{}>{last}", now.place("n")));
+        let is_later = states.is_among_the_last(after, now)?;
         let mut unique = states.unique_columns(NOW, &now.name)?;
         let earlier = states.unique_columns(after.state, &after.name)?;
         unique.retain(|name| earlier.contains(name));

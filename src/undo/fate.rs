@@ -15,6 +15,7 @@ pub(super) enum Fate {
     KeyTaken,
     RowidTaken,
     HasTwin,
+    DeletedAgain,
     TableGone,
     Rejected,
     ParentGone,
@@ -41,7 +42,7 @@ pub(super) const HAS_RETURNED: &str = "returned GLOB '*x*'";
 impl Fate {
     /// The description of each fate for clients. The first one is shown for a row that is reverted except for some of
     /// its values.
-    pub(super) const REASONS: [&str; 18] = [
+    pub(super) const REASONS: [&str; 19] = [
         "some of its values were changed since; only the others go back",
         "it was changed since, back to its old values, which may be by chance",
         "it was changed since",
@@ -50,6 +51,7 @@ impl Fate {
         "another row has its key now",
         "another row has its rowid now, by which a full-text index knows it",
         "an equal row was added since, perhaps by an earlier undo",
+        "it was inserted again since, and then deleted again",
         "its table was dropped or renamed, or has other columns now",
         "its old values would violate a constraint now, such as UNIQUE",
         "the row that it refers to is gone",

@@ -18,7 +18,7 @@ use rusqlite::params;
 use rusqlite::types::ValueRef;
 
 use super::Result;
-use super::rewrites::{LATER, ReplayedWrite};
+use super::rewrites::{LATER, ReplayedChange, ReplayedWrite};
 use super::schema::Table;
 use super::states::{BEFORE, States};
 use super::version::Version;
@@ -35,10 +35,10 @@ enum Effect<'a> {
 
 impl States {
     /// Notes `changes` from within the range, for the `wanted` tables or, if there are none, for all.
-    pub fn note_interruptions(&self, wanted: &[String], changes: &[(ReplayedWrite, Change)]) -> Result<()> {
+    pub fn note_interruptions(&self, wanted: &[String], changes: &[ReplayedChange]) -> Result<()> {
         let mut tables = BTreeMap::new();
         self.run("BEGIN")?;
-        for (write, change) in changes.iter().filter(|(write, _)| write.is_in_range) {
+        for ReplayedChange { write, change, .. } in changes.iter().filter(|it| it.write.is_in_range) {
             let name = &change.table;
             if !tables.contains_key(name) {
                 let is_wanted = wanted.is_empty() || wanted.iter().any(|table| table.eq_ignore_ascii_case(name));

@@ -99,8 +99,8 @@ impl Planner<'_> {
         Ok(Settled::Revised(self.report()?, settlement))
     }
 
-    /// Marks the rows that the plan reverts, and in which a value is rewritten. Returns the names of their
-    /// tables, whose pages may not differ at all.
+    /// Marks the rows that the plan reverts, and in which a value is rewritten, and leaves out deleted rows that have
+    /// come and gone. Returns the names of their tables, whose pages may not differ at all.
     fn mark_rewritten(&self) -> Result<Vec<String>> {
         let mut tables = Vec::new();
         for pair in self.pairs.iter().filter(|_| self.states.has_rewrites) {
@@ -110,9 +110,9 @@ impl Planner<'_> {
             let row =
                 format!("SELECT 1 FROM {} n WHERE {} AND {is_rewritten}", planned.path(), planned.is_at("n", "w.n"));
             let rows = format!("{} AND EXISTS({row})", pair.going());
-            if self.states.run(&format!("UPDATE main.change AS w SET planned={} WHERE {rows}", pair.part_in_plan()))?
-                > 0
-            {
+            let mark = format!("UPDATE main.change AS w SET planned={} WHERE {rows}", pair.part_in_plan());
+            let has_rewritten_values = self.states.run(&mark)? > 0;
+            if self.leave_out_comebacks(pair)? || has_rewritten_values {
                 tables.push(now.name.clone());
             }
         }

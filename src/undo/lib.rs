@@ -23,8 +23,8 @@
 //! - [`modules`] says how the rows of a virtual table are reverted, and [`module_guards`] when they can't be.
 //!   [`vectors`] has what is special about sqlite-vec.
 //! - [`locate`] finds these rows in `now`, and [`cells`] and [`carry`] merge them with later writes.
-//! - [`rewrites`] finds the later writes that no state shows, from the changes in a replay. [`watched`] and
-//!   [`interruptions`] note each [`version`] of a row, under all names that [`renames`] knows.
+//! - [`rewrites`] finds the later writes that no state shows, from the changes in a replay. [`watched`], [`copies`],
+//!   [`comebacks`] and [`interruptions`] note each [`version`] of a row, under all names that [`renames`] knows.
 //! - [`foreign_keys`], [`search`] and [`ties`] find the rows that depend on each other. If a row is kept,
 //!   [`dependents`] also keeps the rows that depend on it. [`counters`] restores the counters of AUTOINCREMENT.
 //! - [`steps`] writes the statements to a [`plan`], [`rqlite_db::undo`] runs them, and [`proof`] checks their result.
@@ -35,6 +35,8 @@ mod beside;
 mod carry;
 mod cells;
 mod change;
+mod comebacks;
+mod copies;
 mod counters;
 mod dependents;
 mod describe;
@@ -80,7 +82,7 @@ use pairs::Pair;
 use plan::Plan;
 pub use renames::Renames;
 pub use report::{Counts, KeptRow, KeptSchema, Report, Sample, TableReport};
-pub use rewrites::ReplayedWrite;
+pub use rewrites::{ReplayedChange, ReplayedWrite};
 use rqlite_db::SqlError;
 use search::Search;
 pub use states::{Deletions, StateFiles, States, StopGuard};

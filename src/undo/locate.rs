@@ -129,6 +129,7 @@ impl Planner<'_> {
             )));
         }
         self.locate_rekeyed(pair, now)?;
+        self.leave_out_comebacks(pair)?;
         self.merge(pair, now, scope)
     }
 

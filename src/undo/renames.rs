@@ -18,6 +18,12 @@ struct Earlier {
     columns: BTreeMap<String, String>,
 }
 
+/// A table gets a name, because it is created or renamed. The names are in lower case.
+pub(super) struct Naming {
+    pub old_name: Option<String>,
+    pub name: String,
+}
+
 /// A table's row in `sqlite_schema`.
 struct Definition {
     name: String,
@@ -25,23 +31,27 @@ struct Definition {
 }
 
 impl Renames {
-    /// Takes the next change of the replay. Returns it under the present names, and under the earlier ones.
+    /// Takes the next change of the replay. Returns it under the present names, and then under the earlier ones. A change
+    /// of the schema is returned only if it gives a table a name that it has never had.
     pub fn follow(&mut self, change: Change) -> Vec<Change> {
         if change.table == SCHEMA_TABLE {
+            let is_new_name = Naming::of(&change).is_some_and(|Naming { old_name, name }| {
+                !old_name.and_then(|old| self.0.get(&old)).is_some_and(|earlier| earlier.names.contains(&name))
+            });
             match (Definition::of(&change.before), Definition::of(&change.after)) {
                 (Some(old), Some(new)) => self.alter(old, new),
                 // `CREATE TABLE` fills in an empty row.
                 (None, Some(created)) => _ = self.0.remove(&created.name),
                 (_, None) => {}
             }
-            return Vec::new();
+            return Vec::from_iter(is_new_name.then_some(change));
         }
         let Some(earlier) = self.0.get(&change.table.to_ascii_lowercase()) else { return vec![change] };
         let first_name = |name: &String| earlier.columns.get(&name.to_ascii_lowercase()).unwrap_or(name).clone();
         let mut spellings = vec![change.columns.clone(), change.columns.iter().map(first_name).collect()];
         spellings.dedup();
         let mut changes = Vec::new();
-        for table in earlier.names.iter().chain([&change.table]) {
+        for table in [&change.table].into_iter().chain(&earlier.names) {
             let under =
                 |columns: &Vec<String>| Change { table: table.clone(), columns: columns.clone(), ..change.clone() };
             changes.extend(spellings.iter().map(under));
@@ -68,6 +78,17 @@ impl Renames {
         earlier.names.insert(old.name);
         earlier.names.remove(&new.name);
         self.0.insert(new.name, earlier);
+    }
+}
+
+impl Naming {
+    pub(super) fn of(change: &Change) -> Option<Self> {
+        if change.table != SCHEMA_TABLE {
+            return None;
+        }
+        let name = Definition::of(&change.after)?.name;
+        let old_name = Definition::of(&change.before).map(|old| old.name);
+        (old_name.as_ref() != Some(&name)).then_some(Self { old_name, name })
     }
 }
 

@@ -10,25 +10,30 @@
 //!                                            empty `name` stands for all columns, and a table's name for all its rows
 //! refusal(why)                               why no part of the undo is possible
 //! selected(…)                                see `interruptions`
+//! copied(…)                                  see `copies`
 //! ```
 
 use std::path::Path;
+
+use rusqlite::params;
 
 use super::schema::Table;
 use super::states::{NOW, States};
 use super::{Error, Result, fingerprint, list};
 use rqlite_base::sql::literal;
 use rqlite_base::world::Open;
+use rqlite_db::changes::Change;
 
 /// The name under which the scratch database is attached.
 pub(super) const LATER: &str = "later";
 
 /// Its tables, with their keys.
-const TABLES: [(&str, &str, &str); 4] = [
+const TABLES: [(&str, &str, &str); 5] = [
     ("changed", "row,name,write,is_own,count", "row,name,write"),
     ("rewritten", "row,name", "row,name"),
     ("refusal", "why", "why"),
     ("selected", "row,name,own,present,write,has_left", "row,name"),
+    ("copied", "copy,row,name", "copy,row,name"),
 ];
 
 /// A transaction that is replayed.
@@ -40,6 +45,22 @@ pub struct ReplayedWrite {
     pub is_own: bool,
     /// Whether it lies in the range from which those are selected.
     pub is_in_range: bool,
+}
+
+/// A change that a transaction makes in the replay.
+pub struct ReplayedChange {
+    pub write: ReplayedWrite,
+    pub change: Change,
+    /// Whether it repeats a change under [earlier names](super::Renames) of its table or its columns.
+    pub is_alias: bool,
+}
+
+/// What a change does to the count of its transaction.
+pub(super) enum Count {
+    Add(i64),
+    /// Like `Add`, but the count doesn't fall below 0.
+    Take(i64),
+    Set(bool),
 }
 
 impl States {
@@ -62,6 +83,19 @@ impl States {
         Ok(hold)
     }
 
+    /// Notes what a change of `write` does to the column `name` of a `row`.
+    pub(super) fn count_change(&self, write: ReplayedWrite, row: &[u8], name: &str, count: Count) -> Result<()> {
+        let (number, first, next) = match count {
+            Count::Add(number) => (number, "?5", "count+?5"),
+            Count::Take(number) => (number, "max(?5,0)", "max(count+?5,0)"),
+            Count::Set(has_changed) => (has_changed.into(), "?5", "?5"),
+        };
+        let sql =
+            format!("INSERT INTO {LATER}.changed VALUES(?1,?2,?3,?4,{first}) ON CONFLICT DO UPDATE SET count={next}");
+        self.connection.raw.prepare_cached(&sql)?.execute(params![row, name, write.number, write.is_own, number])?;
+        Ok(())
+    }
+
     /// Makes [`Self::find_rewrites`] refuse the undo. A later reason replaces this one.
     pub(super) fn refuse_later(&self, why: &str) -> Result<()> {
         self.run(&format!("DELETE FROM {LATER}.refusal"))?;
@@ -80,6 +114,28 @@ impl States {
             > 0;
         self.has_rewrites |= has_more;
         Ok(has_more)
+    }
+
+    /// Returns a statement that takes the values of a row without a key, and finds its identity in the table `label`. It
+    /// knows the rows of `table` at the `place` of those rows `w` of `change` that meet the `condition`.
+    pub(super) fn finder_by_values(
+        &self,
+        table: &Table,
+        label: &Table,
+        place: &str,
+        condition: &str,
+    ) -> Result<String> {
+        let rows = format!("main.{}", self.new_name());
+        self.run(&format!("CREATE TABLE {rows}(row PRIMARY KEY) WITHOUT ROWID"))?;
+        self.run(&format!(
+            "INSERT OR IGNORE INTO {rows} SELECT {} FROM main.change w CROSS JOIN {} n ON {} WHERE {condition} AND {}",
+            identity_by_values(label, table.values("n")),
+            table.path(),
+            table.is_at("n", place),
+            table.is_anonymous("n")
+        ))?;
+        let values = (1..=table.columns.len()).map(|number| format!("?{number}"));
+        Ok(format!("SELECT row FROM {rows} WHERE row={}", identity_by_values(label, values)))
     }
 
     /// Returns the condition that the column `name` of the row `n` in `table` is rewritten, or any of its columns.

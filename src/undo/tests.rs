@@ -686,7 +686,7 @@ fn a_value_that_is_rewritten_while_the_undo_is_planned_stays() {
         let operation = changes::Operation::Update.into();
         let change =
             changes::Change { operation, table, columns, old_row: 1, new_row: 1, before, after, ..Default::default() };
-        (ReplayedWrite { number, is_own: false, is_in_range: false }, change)
+        ReplayedChange { write: ReplayedWrite { number, is_own: false, is_in_range: false }, change, is_alias: false }
     };
     let later = [update(1, row(1), row(0)), update(2, row(0), row(1))];
     findings.watched(&states, false).unwrap().note(&states, &later).unwrap();

@@ -52,6 +52,11 @@ impl<'a> Version<'a> {
         self.value_at(self.columns.iter().position(|own| own.eq_ignore_ascii_case(name))?)
     }
 
+    /// Returns its values in the columns of `table`, with NULL for those that it lacks.
+    pub(super) fn values_in(&self, table: &Table) -> impl Iterator<Item = ValueRef<'a>> {
+        table.columns.iter().map(|name| self.value(name).unwrap_or(ValueRef::Null))
+    }
+
     pub(super) fn value_at(&self, position: usize) -> Option<ValueRef<'a>> {
         self.values.get(position).map(borrow)
     }
@@ -64,5 +69,13 @@ fn borrow(value: &Value) -> ValueRef<'_> {
         Some(Kind::Real(real)) => ValueRef::Real(*real),
         Some(Kind::Text(text)) => ValueRef::Text(text),
         Some(Kind::Blob(blob)) => ValueRef::Blob(blob),
+    }
+}
+
+/// SQLite reports a whole number in a column of reals as an integer, as it stores it.
+pub(super) fn is_same(reported: ValueRef<'_>, read: ValueRef<'_>) -> bool {
+    match (reported, read) {
+        (ValueRef::Integer(integer), ValueRef::Real(real)) => integer as f64 == real,
+        _ => reported == read,
     }
 }

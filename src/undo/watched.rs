@@ -7,17 +7,18 @@
 //! - A row without a key, whose rowid a VACUUM may have changed, is known by all its values. A transaction counts if it
 //!   *takes away* such a row. One that gives these values may only have added an equal row.
 
-use rusqlite::types::ValueRef;
 use rusqlite::{OptionalExtension, params, params_from_iter};
 
+use super::comebacks::DeletedRows;
 use super::fate::Fate;
 use super::modules::Module;
 use super::pairs::{Pair, Way};
-use super::rewrites::{LATER, ReplayedWrite, identity_by_key, identity_by_values};
+use super::renames::Naming;
+use super::rewrites::{Count, LATER, ReplayedChange, ReplayedWrite, identity_by_key};
 use super::schema::{KeyColumn, Table};
 use super::search::Search;
-use super::states::{NOW, States};
-use super::version::Version;
+use super::states::{Deletions, NOW, States};
+use super::version::{Version, is_same};
 use super::{Result, all, list};
 use rqlite_db::changes::Change;
 
@@ -25,18 +26,21 @@ use rqlite_db::changes::Change;
 #[derive(Default)]
 pub struct Watched {
     tables: Vec<WatchedTable>,
+    deleted: Vec<DeletedRows>,
     /// Full-text indexes that no table has the texts of, each with the scratch table of the documents that are reverted.
     indexes: Vec<(String, String)>,
 }
 
 /// A table of which the undo would revert or remove values that are there now.
-struct WatchedTable {
+pub(super) struct WatchedTable {
     /// The name under which its changes are reported, and the module if that is the name of a virtual table.
     name: String,
-    module: Option<Module>,
-    now: Table,
+    pub module: Option<Module>,
+    pub now: Table,
     /// For each column, the position of its letter in `cells`.
-    letters: Vec<Option<usize>>,
+    pub letters: Vec<Option<usize>>,
+    /// The condition that selects its rows `w` of `change`.
+    pub is_reverted: String,
     /// The statements that find a row of `change` by its key, by its place and, if rowids may have changed, by its values.
     by_key: String,
     by_place: String,
@@ -44,10 +48,10 @@ struct WatchedTable {
 }
 
 /// One version of a row that the undo reverts.
-struct Found<'a> {
-    row: Vec<u8>,
+pub(super) struct Found<'a> {
+    pub row: Vec<u8>,
     /// The reverted columns, and whether the version has their present value. `None`: it doesn't say.
-    columns: Vec<(&'a str, Option<bool>)>,
+    pub columns: Vec<(&'a str, Option<bool>)>,
 }
 
 impl Found<'_> {
@@ -59,8 +63,9 @@ impl Found<'_> {
 impl Watched {
     /// `is_narrowed`: the replay begins within the undone range, so a VACUUM may follow although the states show none.
     pub(super) fn among(states: &States, pairs: &[Pair], searches: &[Search], is_narrowed: bool) -> Result<Self> {
-        let mut tables = Vec::new();
+        let (mut tables, mut deleted) = (Vec::new(), Vec::new());
         for pair in pairs.iter().filter(|pair| pair.owner.is_none()) {
+            deleted.extend(DeletedRows::of(states, pair)?);
             if let Some(now) = &pair.now
                 && states.exists(&format!("main.change w WHERE {} AND w.n0 NOT NULL", pair.going()))?
             {
@@ -68,19 +73,31 @@ impl Watched {
             }
         }
         let indexes = searches.iter().filter_map(|search| Some((search.name.clone(), search.own_documents()?.into())));
-        Ok(Self { tables, indexes: indexes.collect() })
+        Ok(Self { tables, deleted, indexes: indexes.collect() })
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.tables.is_empty() && self.indexes.is_empty()
+    /// Whether later writes may have done something that the states don't show.
+    pub fn needs_replay(&self, deletions: Deletions) -> bool {
+        let may_have_come_back = |rows: &DeletedRows| deletions.since.may_contain(rows.table());
+        !self.tables.is_empty() || !self.indexes.is_empty() || self.deleted.iter().any(may_have_come_back)
     }
 
     /// Notes what `changes` have done.
-    pub fn note(&self, states: &States, changes: &[(ReplayedWrite, Change)]) -> Result<()> {
+    pub fn note(&self, states: &States, changes: &[ReplayedChange]) -> Result<()> {
         states.run("BEGIN")?;
-        for (write, change) in changes {
-            for table in self.tables.iter().filter(|table| table.name.eq_ignore_ascii_case(&change.table)) {
+        for ReplayedChange { write, change, is_alias } in changes {
+            if let Some(naming) = Naming::of(change) {
+                self.note_naming(states, *write, &naming)?;
+                continue;
+            }
+            for rows in self.deleted.iter().filter(|rows| rows.table().eq_ignore_ascii_case(&change.table)) {
+                rows.note(states, *write, change)?;
+            }
+            for table in &self.tables {
+                let is_this_table = table.name.eq_ignore_ascii_case(&change.table);
                 match table.module {
+                    _ if !is_this_table && *is_alias => {}
+                    _ if !is_this_table => table.note_copy(states, change)?,
                     None => table.note_stored(states, *write, change)?,
                     Some(Module::Other) if write.is_own => {}
                     Some(Module::Other) => states.refuse_later(&format!(
@@ -98,6 +115,18 @@ impl Watched {
             }
         }
         states.run("COMMIT").map(drop)
+    }
+
+    /// Notes that a table gets a name. If that is the name of a watched table, it [replaces](super::copies) that table.
+    fn note_naming(&self, states: &States, write: ReplayedWrite, naming: &Naming) -> Result<()> {
+        for table in self.tables.iter().filter(|table| table.name.eq_ignore_ascii_case(&naming.name)) {
+            table.note_replacement(states, write, naming.old_name.as_deref())?;
+        }
+        for (index, documents) in self.indexes.iter().filter(|(name, _)| name.eq_ignore_ascii_case(&naming.name)) {
+            let sql = format!("REPLACE INTO {LATER}.changed SELECT doc,?,?,FALSE,1 FROM {documents}");
+            states.connection.raw.execute(&sql, params![index, write.number])?;
+        }
+        states.move_copy(naming)
     }
 
     /// Notes the [new columns](super::Renames::new_columns). One that has the name of a column of the write is another
@@ -135,20 +164,9 @@ impl WatchedTable {
                 all(key.iter().map(|part| format!("{}=?", part.collated("n")))),
             )
         };
-        let mut by_values = None;
-        if may_be_renumbered && now.hides_rowid {
-            let identity = identity_by_values(now, now.values("n"));
-            let rows = format!("main.{}", states.new_name());
-            states.run(&format!("CREATE TABLE {rows}(row PRIMARY KEY) WITHOUT ROWID"))?;
-            states.run(&format!(
-                "INSERT OR IGNORE INTO {rows} SELECT {identity} FROM main.change w CROSS JOIN {} n ON {} WHERE {is_reverted} AND {}",
-                now.path(),
-                now.is_at("n", "w.n"),
-                now.is_anonymous("n")
-            ))?;
-            let values = (1..=now.columns.len()).map(|number| format!("?{number}"));
-            by_values = Some(format!("SELECT row FROM {rows} WHERE row={}", identity_by_values(now, values)));
-        }
+        let is_known_by_values = may_be_renumbered && now.hides_rowid;
+        let by_values =
+            is_known_by_values.then(|| states.finder_by_values(now, now, "w.n", &is_reverted)).transpose()?;
         let letter = |(at, name): (usize, &String)| {
             if pair.way == Way::Rebuild { pair.table().position(name) } else { Some(at) }
         };
@@ -160,6 +178,7 @@ impl WatchedTable {
             by_key: finder(&now.key),
             by_place: finder(&now.place),
             by_values,
+            is_reverted,
             now: now.clone(),
         })
     }
@@ -172,11 +191,13 @@ impl WatchedTable {
             if !(version.is_anonymous && states.may_have_other_rowids) {
                 *found = self.find(states, version)?;
             }
-            let Some(by_values) = self.by_values.as_ref().filter(|_| version.is_anonymous) else { continue };
-            let values = self.now.columns.iter().map(|name| version.value(name).unwrap_or(ValueRef::Null));
-            let mut finder = states.connection.raw.prepare_cached(by_values)?;
-            if let Some(row) = finder.query_row(params_from_iter(values), |row| row.get::<_, Vec<u8>>(0)).optional()? {
-                count(states, write, &row, "", if write.is_own { Count::Set(true) } else { Count::Take(-sign) })?;
+            if let Some(row) = self.find_by_values(states, version)? {
+                states.count_change(
+                    write,
+                    &row,
+                    "",
+                    if write.is_own { Count::Set(true) } else { Count::Take(-sign) },
+                )?;
             }
         }
         let [before, after] = &found;
@@ -184,7 +205,7 @@ impl WatchedTable {
             let Some(Found { row, columns }) = version else { continue };
             for (name, _) in columns.iter().filter(|(_, holds)| *holds == Some(true)) {
                 if !other.as_ref().is_some_and(|other| other.holds(row, name)) {
-                    count(states, write, row, name, Count::Add(sign))?;
+                    states.count_change(write, row, name, Count::Add(sign))?;
                 }
             }
         }
@@ -198,14 +219,21 @@ impl WatchedTable {
             let Some(version) = version else { continue };
             let Some(Found { row, columns }) = self.find(states, &version)? else { continue };
             for (name, holds) in columns.into_iter().filter(|(_, holds)| is_gone || holds.is_some()) {
-                count(states, write, &row, name, Count::Set(write.is_own || holds != Some(true)))?;
+                states.count_change(write, &row, name, Count::Set(write.is_own || holds != Some(true)))?;
             }
         }
         Ok(())
     }
 
+    /// Returns the identity of the row that has the values of `version`, if rows like it are known by their values.
+    pub(super) fn find_by_values(&self, states: &States, version: &Version<'_>) -> Result<Option<Vec<u8>>> {
+        let Some(sql) = self.by_values.as_ref().filter(|_| version.is_anonymous) else { return Ok(None) };
+        let mut finder = states.connection.raw.prepare_cached(sql)?;
+        Ok(finder.query_row(params_from_iter(version.values_in(&self.now)), |row| row.get(0)).optional()?)
+    }
+
     /// Compares a version of a row with the row as it is now.
-    fn find(&self, states: &States, version: &Version<'_>) -> Result<Option<Found<'_>>> {
+    pub(super) fn find(&self, states: &States, version: &Version<'_>) -> Result<Option<Found<'_>>> {
         let sql = if version.is_keyed { &self.by_key } else { &self.by_place };
         let mut finder = states.connection.raw.prepare_cached(sql)?;
         let found = finder.query_row(params_from_iter(version.key.iter().copied()), |row| {
@@ -220,32 +248,5 @@ impl WatchedTable {
             Ok(Found { row: row.get(0)?, columns })
         });
         Ok(found.optional()?)
-    }
-}
-
-/// What a change does to the count of its transaction.
-enum Count {
-    Add(i64),
-    /// Like `Add`, but the count doesn't fall below 0.
-    Take(i64),
-    Set(bool),
-}
-
-fn count(states: &States, write: ReplayedWrite, row: &[u8], name: &str, count: Count) -> Result<()> {
-    let (number, first, next) = match count {
-        Count::Add(number) => (number, "?5", "count+?5"),
-        Count::Take(number) => (number, "max(?5,0)", "max(count+?5,0)"),
-        Count::Set(has_changed) => (has_changed.into(), "?5", "?5"),
-    };
-    let sql = format!("INSERT INTO {LATER}.changed VALUES(?1,?2,?3,?4,{first}) ON CONFLICT DO UPDATE SET count={next}");
-    states.connection.raw.prepare_cached(&sql)?.execute(params![row, name, write.number, write.is_own, number])?;
-    Ok(())
-}
-
-/// SQLite reports a whole number in a column of reals as an integer, as it stores it.
-fn is_same(reported: ValueRef<'_>, read: ValueRef<'_>) -> bool {
-    match (reported, read) {
-        (ValueRef::Integer(integer), ValueRef::Real(real)) => integer as f64 == real,
-        _ => reported == read,
     }
 }

@@ -157,6 +157,77 @@ fn a_value_is_followed_into_virtual_tables_and_through_renames_and_vacuums() {
 }
 
 #[test]
+fn a_value_is_followed_into_the_tables_that_replace_its_table() {
+    let node = Node::started(&[]);
+    let (keyed, keyless) = ("id INTEGER PRIMARY KEY, v", "id, v");
+    let rebuild = |columns: &str, values: &str| {
+        format!(
+            "CREATE TABLE n({columns}); INSERT INTO n SELECT {values} FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t"
+        )
+    };
+    let renamed = rebuild("id INTEGER PRIMARY KEY, x", "*") + "; UPDATE t SET x = 5; UPDATE t SET x = 9";
+    let without_row = rebuild(keyed, "id + 5, v");
+    // The columns, the writes after the mistake, and whether its undo has a conflict.
+    let histories = [
+        (keyed, [rebuild(keyed, "*"), rebuild(keyed, "*")], false),
+        (keyless, [rebuild(keyless, "*"), rebuild(keyless, "*")], false),
+        (keyed, [rebuild(keyed, "id, iif(id = 3, 7, v)"), rebuild(keyed, "*")], false),
+        (keyed, [rebuild(keyed, "id, v * 100"), rebuild(keyed, "id, v / 100")], true),
+        (keyless, [rebuild(keyless, "id, v * 100"), rebuild(keyless, "id, v / 100")], true),
+        (keyed, [renamed, rebuild(keyed, "*")], true),
+        (keyed, [without_row, rebuild(keyed, "id - 5, v")], true),
+        (keyed, ["DROP TABLE t".into(), "ALTER TABLE other RENAME TO t".into()], true),
+    ];
+    for (columns, later, is_conflict) in histories {
+        for (table, value) in [("t", 1), ("other", 9)] {
+            node.execute(&format!("DROP TABLE IF EXISTS {table}; CREATE TABLE {table}({columns})"));
+            node.execute(&format!(
+                "INSERT INTO {table} VALUES(1, 1), (2, {value}), (3, 1); DELETE FROM {table} WHERE id = 1"
+            ));
+        }
+        let write = mistake(&node, "UPDATE t SET v = 9 WHERE id = 2");
+        later.iter().for_each(|sql| node.execute(sql));
+        let undone = restore(&node, &format!("write={write}"));
+        assert_eq!(undone.is_err(), is_conflict, "{later:?}: {undone:?}");
+        assert_eq!(value(&node, "SELECT v FROM t WHERE id = 2"), if is_conflict { 9 } else { 1 }, "{later:?}");
+    }
+}
+
+#[test]
+fn a_deleted_row_that_others_have_inserted_and_deleted_again_stays_deleted() {
+    let node = Node::started(&[]);
+    let (reusing, counting) =
+        ("TABLE t(id INTEGER PRIMARY KEY, v)", "TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, v)");
+    let (natural, keyless) = ("TABLE t(id PRIMARY KEY, v)", "TABLE t(id, v)");
+    let comeback = |id: u8, v: u8| format!("INSERT INTO t VALUES({id}, {v}); DELETE FROM t WHERE id = {id}");
+    // The table, the deleted row, the later writes, and whether the undo has a conflict.
+    let histories = [
+        (reusing, 2, comeback(2, 0), true),
+        (reusing, 1, comeback(1, 5), true),
+        (counting, 2, comeback(2, 5), true),
+        (natural, 2, comeback(2, 5), true),
+        ("TABLE t(id PRIMARY KEY, v) WITHOUT ROWID", 2, comeback(2, 5), true),
+        (keyless, 2, comeback(2, 0), true),
+        ("VIRTUAL TABLE t USING fts5(id, v)", 2, comeback(2, 0), true),
+        (natural, 2, "INSERT INTO t VALUES(2, 0); DELETE FROM t".into(), true),
+        // Another row has only got the same number.
+        (reusing, 2, comeback(2, 5), false),
+        (keyless, 2, comeback(2, 5), false),
+        (natural, 2, comeback(3, 0), false),
+        (natural, 2, format!("BEGIN; {}; COMMIT", comeback(2, 0)), false),
+    ];
+    for (table, id, later, is_conflict) in histories {
+        node.execute(&format!("DROP TABLE IF EXISTS t; CREATE {table}; INSERT INTO t VALUES(1, 0), (2, 0)"));
+        let write = mistake(&node, &format!("DELETE FROM t WHERE id = {id}"));
+        node.execute(&later);
+        let undone = restore(&node, &format!("write={write}"));
+        let is_refused = undone.as_ref().is_err_and(|why| why.contains("deleted again"));
+        assert_eq!(is_refused, is_conflict, "{table} {later}: {undone:?}");
+        assert_eq!(value(&node, &format!("SELECT count(*) FROM t WHERE id = {id}")), u8::from(!is_conflict));
+    }
+}
+
+#[test]
 fn a_document_that_others_have_indexed_again_stays() {
     let node = Node::started(&[]);
     node.execute("CREATE VIRTUAL TABLE f USING fts5(a, content='', contentless_delete=1)");

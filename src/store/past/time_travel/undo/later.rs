@@ -21,7 +21,7 @@ use rqlite_db::command::selection::Selection;
 use rqlite_db::command::undone::{RequestPosition, Undone, Writes};
 use rqlite_db::command::writes::{Origin, Write};
 use rqlite_db::temporary::TemporaryFile;
-use rqlite_undo::{self as undo, Findings, Renames, ReplayedWrite, States, Watched};
+use rqlite_undo::{self as undo, Findings, Renames, ReplayedChange, ReplayedWrite, States, Watched};
 
 /// The entry with which a replay of the cluster's past goes on.
 #[derive(Clone, Debug, PartialEq)]
@@ -207,7 +207,7 @@ impl Noting {
     }
 
     /// Gives each change its transaction, and leaves out those that don't count.
-    fn attribute(&self, entries: &[Archived], changes: Vec<Change>) -> Vec<(ReplayedWrite, Change)> {
+    fn attribute(&self, entries: &[Archived], changes: Vec<Change>) -> Vec<ReplayedChange> {
         let mut progress = self.progress.lock();
         let mut described: Option<(u64, Requests)> = None;
         let mut attributed = Vec::new();
@@ -227,7 +227,8 @@ impl Noting {
             let under_all_names = if is_own_rename { Vec::new() } else { progress.renames.follow(change) };
             if let Some(write) = write {
                 let write = ReplayedWrite { number: progress.count, ..write };
-                attributed.extend(under_all_names.into_iter().map(|change| (write, change)));
+                let replayed = |(at, change)| ReplayedChange { write, change, is_alias: at > 0 };
+                attributed.extend(under_all_names.into_iter().enumerate().map(replayed));
             }
         }
         attributed

@@ -66,6 +66,7 @@ impl Undo {
         let after = step.after.as_ref().map(|after| after.file.clone());
         let World { disk, lanes, .. } =
             DatabaseFile::world(&self.core.world, [&before, &now].into_iter().chain(&after));
+        let deletions = self.deletions(step);
         let files = StateFiles {
             disk: self.core.world.disk.clone(),
             vfs: disk.sqlite_vfs().into(),
@@ -74,7 +75,7 @@ impl Undo {
             now,
             directory: directory.path().into(),
             room: self.core.free_space.bytes().unwrap_or(u64::MAX) / SCRATCH_PART,
-            deletions: self.deletions(step),
+            deletions,
         };
         let earlier = step.undone.as_ref().and_then(|it| self.core.observed.get().applied.undos.of(it).cloned());
         let stop = StopGuard::default();
@@ -92,14 +93,14 @@ impl Undo {
             if !opening.await? {
                 later.start_over();
             }
-            let (mut report, mut path) = settler.prove(step).await?;
+            let (mut report, mut path) = settler.prove(step, deletions).await?;
             if let Some(earlier) = earlier {
                 return Ok(Planned { report: repeated(report, path.is_some(), &earlier), plan: None, settler: None });
             }
             if settler.watches
                 && self.replay_later(step, later, &settler.lane, changed, step.archive.as_deref()).await?
             {
-                (report, path) = settler.prove(step).await?;
+                (report, path) = settler.prove(step, deletions).await?;
             }
             let Some(path) = path else { return Ok(Planned { report, plan: None, settler: None }) };
             let keeping = settler.lane.call(move |open| {
@@ -147,9 +148,13 @@ impl Undo {
         let deletions = self.deletions(step);
         let before = step.before.clone();
         let disk = self.core.world.disk.clone();
+        let watches = settler.watches;
         let settling = settler.lane.call(move |kept| {
             let _directory = directory;
             let mut open = kept.take().expect("a settler has open states");
+            if !watches && open.watched.needs_replay(deletions) {
+                return Ok(Settlement::Outdated);
+            }
             let findings = open.findings.take().expect("a settler has findings");
             let settled = undo::settle(&mut open.states, findings, &plan, latest, deletions);
             Ok(match open.states.explain(settled)? {
@@ -191,7 +196,7 @@ impl Undo {
 
 impl Settler {
     /// Makes the plan and proves it. Returns its report, and its file if there is something to do.
-    async fn prove(&mut self, step: &UndoStep) -> Result<(Report, Option<PathBuf>), undo::Error> {
+    async fn prove(&mut self, step: &UndoStep, deletions: Deletions) -> Result<(Report, Option<PathBuf>), undo::Error> {
         let step = step.clone();
         let proving = self.lane.call(move |open| {
             let OpenStates { states, findings, watched, .. } = open.as_mut().expect("the states are open");
@@ -203,7 +208,7 @@ impl Settler {
             let Proved { report, plan, findings: found } = states.explain(proved)?;
             let is_narrowed = step.before.narrowed.is_some();
             *watched = found.as_ref().map(|found| found.watched(states, is_narrowed)).transpose()?.unwrap_or_default();
-            let watches = !watched.is_empty() || found.is_some() && step.has_interruptions();
+            let watches = watched.needs_replay(deletions) || found.is_some() && step.has_interruptions();
             *findings = found;
             Ok::<_, undo::Error>((step.before.with_kept(report), plan, watches))
         });
