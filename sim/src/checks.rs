@@ -1,6 +1,7 @@
 //! Records what happens in a run, and checks the rules that must always hold. Clients and nodes report to the
 //! [`history`], which checks each report against the [`invariants`] immediately.
 
+pub mod faults;
 pub mod history;
 pub mod invariants;
 pub mod operations;

@@ -112,6 +112,9 @@ fn print(seed: u64, options: &Options, report: &Report) -> ExitCode {
     for event in reached::required() {
         println!("reached {} {event}", reached.count(event));
     }
+    for (check, tally) in reached.checks() {
+        println!("check {} {} {check}", tally.made, tally.excused);
+    }
     let mut faults = BTreeMap::<&str, u64>::new();
     reached.faults().for_each(|kind| *faults.entry(kind).or_default() += 1);
     for (kind, times) in faults {

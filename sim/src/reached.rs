@@ -31,12 +31,20 @@ pub fn required() -> impl Iterator<Item = Event> {
     Event::ALL.iter().copied().filter(|event| !SCENARIOS.contains(event))
 }
 
+/// How often a check was made, and how often it was due, but excused.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    pub made: u64,
+    pub excused: u64,
+}
+
 /// What has happened in a run.
 #[derive(Clone, Debug, Default)]
 pub struct Reached {
     counts: BTreeMap<Event, u64>,
     /// The kind of each fault that has really hit a node or the network.
     faults: Vec<String>,
+    checks: BTreeMap<&'static str, Tally>,
 }
 
 impl Reached {
@@ -54,6 +62,24 @@ impl Reached {
     pub fn merge(&mut self, other: &Self) {
         other.counts.iter().for_each(|(event, times)| self.add(*event, *times));
         self.faults.extend_from_slice(&other.faults);
+        for (check, tally) in &other.checks {
+            let sum = self.checks.entry(check).or_default();
+            sum.made += tally.made;
+            sum.excused += tally.excused;
+        }
+    }
+
+    /// Counts that the `check` was due. Returns whether it is to be made, which is so unless it `is_excused`.
+    pub fn tally(&mut self, check: &'static str, is_excused: bool) -> bool {
+        let tally = self.checks.entry(check).or_default();
+        tally.made += u64::from(!is_excused);
+        tally.excused += u64::from(is_excused);
+        !is_excused
+    }
+
+    /// Returns the name of each check that was due, with its tally.
+    pub fn checks(&self) -> impl Iterator<Item = (&'static str, Tally)> {
+        self.checks.iter().map(|(check, tally)| (*check, *tally))
     }
 
     /// Records a fault that has really hit a node or the network.

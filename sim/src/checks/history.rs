@@ -10,6 +10,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rqlite::world::Event;
 
+use super::faults::NodeFaults;
 use super::invariants;
 use super::invariants::changes::Deliveries;
 use super::invariants::elections::Leaders;
@@ -83,6 +84,7 @@ pub struct History {
     pub applied_at: BTreeMap<Index, (Duration, Option<Duration>)>,
     /// For each register, the last value that a client has written or read.
     pub registers: BTreeMap<u64, u64>,
+    pub faults: NodeFaults,
     pub reached: Reached,
 }
 
@@ -150,6 +152,13 @@ impl History {
         if let Some(index) = index {
             self.place(id, index);
             self.baseline = self.baseline.max(index);
+        }
+    }
+
+    /// Counts that the `check` was due, and records its violation unless it `is_excused`.
+    pub fn judge(&mut self, check: &'static str, is_excused: bool, result: Result<(), String>) {
+        if self.reached.tally(check, is_excused) {
+            self.record_check(result);
         }
     }
 
