@@ -11,7 +11,6 @@
 
 pub mod auto_restore;
 pub(crate) mod full_backup;
-mod idle;
 pub(crate) mod newest;
 pub(crate) mod restore_error;
 pub(crate) mod target;
@@ -435,10 +434,9 @@ async fn from_point(
     point: &RecoveryPoint,
 ) -> Result<Recovered, RestoreError> {
     let restored = match recovery.restore(location, point).await {
-        Err(RestoreError::NotFound(why)) => match idle::end_before(&**recovery.bucket, location, point).await? {
-            Some(end) => recovery.restore(location, &end).await?,
-            None => return Err(RestoreError::NotFound(format!("{why}\n-at latest restores the newest state"))),
-        },
+        Err(RestoreError::NotFound(why)) => {
+            return Err(RestoreError::NotFound(format!("{why}\n-at latest restores the newest state")));
+        }
         restored => restored?,
     };
     Ok(from_archive(recovery.world, restored))

@@ -149,6 +149,8 @@ fn the_last_state_of_a_lost_cluster_lasts_until_the_recovery() {
             first.write().await;
             first.wait_for_archive().await;
         }
+        sleep(MINUTE / 4).await;
+        let quiet = overview(&mut first, is_saved).await["now"].take();
         first.lose().await;
         sleep(MINUTE / 4).await;
         let mut second = scene.start("second", settings, RECOVER, 0).await;
@@ -157,6 +159,33 @@ fn the_last_state_of_a_lost_cluster_lasts_until_the_recovery() {
         let end = &found["store"]["ranges"][0]["to"];
         assert_eq!(end["time"], found["events"][0]["time"]);
         assert_eq!(scene.restored(NAME, &json!({"at": end["at"]})).await, first.rows);
+
+        second.rows.clone_from(&first.rows);
+        second.write().await;
+        second.wait_for_archive().await;
+        let timeline = end["at"].as_str().unwrap().split_once('/').unwrap().0;
+        let end = end["time"].as_str().unwrap();
+        let quiet = quiet.as_str().unwrap();
+        for at in [quiet.to_string(), format!("{timeline}/{quiet}"), end.to_string(), format!("{timeline}/{end}")] {
+            assert_eq!(scene.restored(NAME, &json!({"at": at})).await, first.rows, "{at}");
+            let path = format!("/db/query?at={at}&q=SELECT%20count(*)%20FROM%20t");
+            let answer = second.wait_for(&at, async |client| script::page(client, &path).await).await;
+            assert_eq!(answer["results"][0]["values"][0][0], first.rows.len(), "{at}");
+        }
+    });
+}
+
+#[test]
+fn the_listed_end_of_an_idle_cluster_can_be_restored_without_it() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let mut node = scene.start("first", settings(&scene), BACKUP, 0).await;
+        node.write().await;
+        for pause in [Duration::from_secs(15), 3 * MINUTE] {
+            sleep(pause).await;
+            let found = overview(&mut node, is_saved).await;
+            let at = &found["store"]["ranges"][0]["to"]["time"];
+            assert_eq!(scene.restored(NAME, &json!({"at": at})).await, node.rows, "{at}");
+        }
     });
 }
 

@@ -240,6 +240,12 @@ impl Timeline {
         split_directory(&self.directory).1.split('/').next().unwrap_or_default().into()
     }
 
+    /// Whether its base backups have their log. In a [`Range`](super::view::ranges::Range), a kept one may stand in for
+    /// them.
+    pub(crate) fn has_log(&self) -> bool {
+        self.bases.iter().any(|base| objects::split(&base.object.name).0.ends_with("/base/"))
+    }
+
     /// Returns all its roots: in `base/`, `kept/` and `retired/`.
     pub(crate) fn roots(&self) -> impl Iterator<Item = &Indexed> {
         self.bases.iter().chain(&self.kept).chain(&self.retired)

@@ -10,8 +10,10 @@
 //! - [`spans`] finds out how far the log after each base backup reaches, and [`tail`] where a timeline ends.
 //! - [`soundness`] knows which objects of pages can be read.
 //! - [`coverage`] works out from these facts what can be restored.
+//! - [`idle`] knows for how long the last state of a timeline has lasted.
 
 pub(crate) mod coverage;
+pub(crate) mod idle;
 pub mod ranges;
 pub(crate) mod soundness;
 pub(crate) mod spans;

@@ -1,7 +1,7 @@
 //! What `GET /backups` says about the object store: what can be restored from it, and when that was last checked.
 //!
 //! Any node can answer, because the facts are in the store and in the replicated state. The answer costs a few requests
-//! for each timeline, however long that is. So no log segment is read to its end, and the gaps are those that the
+//! for each timeline, however long that is. So at most its last log segment is read, and the gaps are those that the
 //! leader's [search](crate::archive::checks::gaps) has recorded.
 
 use std::collections::BTreeSet;
@@ -14,7 +14,8 @@ use crate::access::identity;
 use crate::access::unpack::Error;
 use crate::archive::names::{NamedPoint, Names};
 use crate::archive::timelines::{self, SegmentReader, Timeline};
-use crate::archive::view::ranges::Range;
+use crate::archive::view::idle::IdlePeriod;
+use crate::archive::view::ranges::{Range, range};
 use crate::archive::writing::archiver::Archiver;
 use crate::full::memory::AutoBackups;
 use crate::past::ancestry::{Ancestor, Ancestry};
@@ -94,6 +95,7 @@ impl AutoBackups {
 
     async fn archive_overview(&self, bucket: &dyn Bucket, archiver: &Archiver) -> Result<Overview, Error> {
         let ancestry = Ancestry::outline(bucket, archiver).await?;
+        let recoveries = IdlePeriod::before_recoveries(&ancestry.all, &ancestry.all);
         let mut overview = Overview::default();
         for ancestor in ancestry.ancestors.iter().rev() {
             let Range { timeline, first, base, .. } = &ancestor.range;
@@ -106,14 +108,37 @@ impl AutoBackups {
             overview.recoveries.extend((restored_ms > 0).then(|| UnixTime::from_millis(restored_ms)));
             let whole = |to| Extent { timeline: timeline.name.clone(), from: *first, to };
             if timeline.name == self.store.log().applied_end().timeline {
-                let saved_until = self.world.clock.now().saturating_sub(self.age_of_unsaved_writes());
-                let end = DatedEntry { index: self.store.observed().applied.archived, time: saved_until };
+                let end = self.end_of_own(bucket, ancestor, bases.last().copied()).await?;
                 overview.add(whole(end), &bases, &self.recorded_gaps(timeline));
             } else {
-                overview.ranges.push(whole(end_of(bucket, ancestor, bases.last().copied()).await?));
+                overview.ranges.push(whole(end_of(bucket, ancestor, bases.last().copied(), &recoveries).await?));
             }
         }
         Ok(overview)
+    }
+
+    /// Returns the end of the timeline that this cluster writes. This node may know that nothing was written since. But a
+    /// restore sees only the object store, so the time goes no further than the heartbeat confirms.
+    async fn end_of_own(
+        &self,
+        bucket: &dyn Bucket,
+        own: &Ancestor,
+        last_base: Option<DatedEntry>,
+    ) -> Result<DatedEntry, Error> {
+        let (index, last_write_ms) = {
+            let observed = self.store.observed();
+            let applied = &observed.applied;
+            let has_all = applied.last_change.is_none_or(|change| change.index <= applied.archived);
+            (applied.archived, has_all.then(|| applied.activity.periods().last().map_or(0, |period| period.to_ms)))
+        };
+        let written = match last_write_ms {
+            Some(ms) => UnixTime::from_millis(ms),
+            None => last_known_entry(bucket, &own.range, index, last_base).await?.time,
+        };
+        let idle = IdlePeriod::of_heartbeat(bucket, self.location.name()).await?;
+        let idle = idle.filter(|idle| idle.follows(&own.range.timeline.name, index));
+        let saved_until = self.world.clock.now().saturating_sub(self.age_of_unsaved_writes());
+        Ok(DatedEntry { index, time: idle.map_or(written, |idle| idle.until.max(written)).min(saved_until) })
     }
 
     /// Returns the indexes of the base backups after which the log may have a gap.
@@ -179,22 +204,39 @@ async fn bases(bucket: &dyn Bucket, timeline: &Timeline) -> Result<Vec<DatedEntr
     Ok(bases)
 }
 
-/// Returns the end of an ended timeline. If a recovery has taken its last state, that state lasted until the recovery.
-/// Otherwise only its `last_base` backup and the first entry of a segment are known, and the true end may be up to one
-/// segment later.
-async fn end_of(bucket: &dyn Bucket, ancestor: &Ancestor, last_base: Option<DatedEntry>) -> Result<DatedEntry, Error> {
-    let Range { timeline, first, .. } = &ancestor.range;
-    let base = last_base.filter(|base| base.index > first.index).unwrap_or(*first);
-    let last = if ancestor.is_recovered { ancestor.last } else { u64::MAX };
-    let mut segments = timeline.segments(bucket, last);
-    let segment = timelines::segment_at(&mut segments, last).await?;
-    if let Some(time) = ancestor.taken_at
-        && (segment.is_some() || base.index == last)
-        && segments.try_next().await?.is_none()
+/// Returns the end of an ended timeline. If one of the `recoveries` has taken its last state, that state lasted until
+/// the recovery.
+async fn end_of(
+    bucket: &dyn Bucket,
+    ancestor: &Ancestor,
+    last_base: Option<DatedEntry>,
+    recoveries: &[IdlePeriod],
+) -> Result<DatedEntry, Error> {
+    if let Some(idle) = ancestor.idle.as_ref().filter(|idle| recoveries.contains(idle))
+        && let Some(Range { timeline, last, .. }) = range(bucket, ancestor.range.timeline.clone()).await?
+        && idle.follows(&timeline.name, last.index)
     {
-        return Ok(DatedEntry { index: last, time });
+        return Ok(DatedEntry { index: last.index, time: idle.until });
     }
-    let Some(segment) = segment else { return Ok(base) };
+    let last = if ancestor.is_recovered { ancestor.last } else { u64::MAX };
+    last_known_entry(bucket, &ancestor.range, last, last_base).await
+}
+
+/// Returns an entry up to the index `last`, with its time. Only the `last_base` backup and the first entry of a segment
+/// are considered, so the result may be up to one segment earlier.
+async fn last_known_entry(
+    bucket: &dyn Bucket,
+    Range { timeline, first, .. }: &Range,
+    last: u64,
+    last_base: Option<DatedEntry>,
+) -> Result<DatedEntry, Error> {
+    let base = last_base.filter(|base| base.index > first.index).unwrap_or(*first);
+    if !timeline.has_log() {
+        return Ok(base);
+    }
+    let Some(segment) = timelines::segment_at(&mut timeline.segments(bucket, last), last).await? else {
+        return Ok(base);
+    };
     let first_command = async {
         let mut entries = SegmentReader::open(bucket, &segment.name).await?.truncating();
         while let Some(entry) = entries.next().await? {

@@ -6,7 +6,8 @@
 use crate::access::document;
 use crate::access::unpack::Error;
 use crate::archive::restoring::recovery_point::RecoveryPoint;
-use crate::archive::view::ranges::{Range, beginning, ranges};
+use crate::archive::view::idle::IdlePeriod;
+use crate::archive::view::ranges::{Range, beginnings, ranges};
 use crate::archive::writing::archiver::Archiver;
 use crate::lineage::record::Record;
 use crate::manifest;
@@ -33,11 +34,8 @@ pub(crate) struct Ancestor {
     pub last: u64,
     /// Whether that successor belongs to another cluster.
     pub is_recovered: bool,
-    /// If the successor began with exactly the end of this timeline: when it did.
-    restored_at: Option<UnixTime>,
-    /// If a recovery has taken the entry `last` as the newest state in the store: when it did. Unlike `restored_at`,
-    /// this is known without the end of the timeline.
-    pub taken_at: Option<UnixTime>,
+    /// The time before that recovery.
+    pub idle: Option<IdlePeriod>,
     /// The earliest time at which one of its successors is known to have existed.
     replaced_at: Option<UnixTime>,
 }
@@ -65,13 +63,9 @@ impl Ancestry {
     pub(crate) async fn outline(bucket: &dyn Bucket, archiver: &Archiver) -> Result<Self, Error> {
         let Archiver { world, http, location, store, .. } = archiver;
         let end = store.log().applied_end();
-        let mut all = Vec::new();
-        for described in manifest::all_timelines(bucket, location.name()).await? {
-            match beginning(bucket, described.timeline, world.clock.now()).await {
-                Err(error) if error.affects_one_object() => {}
-                range => all.extend(range?),
-            }
-        }
+        let described = manifest::all_timelines(bucket, location.name()).await?;
+        let timelines = described.into_iter().map(|described| described.timeline).collect();
+        let all = beginnings(bucket, timelines, world.clock.now()).await?;
         Self::among(all, end, http, location, store).await
     }
 
@@ -135,24 +129,9 @@ impl Link {
         if let Some((range, last)) = named(&self.previous) {
             return Some(Ancestor { last, ..Ancestor::whole(range.clone()) });
         }
-        let marks = &self.origin.marks;
         let (range, last) = self.origin.end.as_ref().and_then(named).or_else(|| self.by_marks(all, record))?;
-        // A full backup may have had later writes than the timeline beside it.
-        let is_within =
-            |mark: &Mark| mark.run.stands_for(&range.timeline.cluster()) && mark.entry.index <= range.last.index;
-        let has_all =
-            marks.iter().any(is_within) || marks.is_empty() && self.origin.end.is_some() && last == range.last.index;
-        let is_exact = has_all && last >= range.last.index && self.restored_ms > 0;
-        let is_at_last = |mark: &Mark| mark.run.stands_for(&range.timeline.cluster()) && mark.entry.index <= last;
-        let is_taken = self.origin.end.as_ref().and_then(named).is_some() && marks.iter().any(is_at_last);
-        Some(Ancestor {
-            range: range.clone(),
-            last,
-            is_recovered: true,
-            taken_at: (is_taken && self.restored_ms > 0).then(|| UnixTime::from_millis(self.restored_ms)),
-            restored_at: is_exact.then(|| UnixTime::from_millis(self.restored_ms)),
-            replaced_at: None,
-        })
+        let idle = IdlePeriod::before_recovery(&range.timeline, last, &self.origin, self.restored_ms);
+        Some(Ancestor { range: range.clone(), last, is_recovered: true, idle, replaced_at: None })
     }
 
     /// Finds the timeline that leads up to the full backup with which the cluster has begun.
@@ -179,7 +158,7 @@ impl Link {
 impl Ancestor {
     /// Stands for a whole timeline, whoever has written it.
     pub(crate) fn whole(range: Range) -> Self {
-        Self { range, last: u64::MAX, is_recovered: false, restored_at: None, taken_at: None, replaced_at: None }
+        Self { range, last: u64::MAX, is_recovered: false, idle: None, replaced_at: None }
     }
 
     /// Returns the position among `ancestors` of the timeline with the entry at `index` of the cluster's own log. That log
@@ -199,6 +178,7 @@ impl Ancestor {
         let entry = |index| RecoveryPoint::Entry { timeline: own.name.clone(), index };
         match wanted {
             RecoveryPoint::Entry { index, .. } if !self.shares(*index) => None,
+            _ if self.idle.as_ref().is_some_and(|idle| idle.extends(&self.range, wanted)) => Some(entry(last.index)),
             // If its clock was ahead, a timeline seems to cover times at which the database had another state.
             RecoveryPoint::Time { timeline: None, time } if self.replaced_at.is_some_and(|at| at <= *time) => None,
             _ if self.range.has(wanted) => Some(wanted.clone()),
@@ -206,10 +186,7 @@ impl Ancestor {
             RecoveryPoint::Entry { timeline, index } => {
                 (*timeline == own.name && (base.changed..first.index).contains(index)).then(|| entry(first.index))
             }
-            // The recovered database has no write from between the end of the timeline and the recovery.
-            RecoveryPoint::Time { timeline, time } => {
-                (timeline.is_none() && (last.time..self.restored_at?).contains(time)).then(|| entry(last.index))
-            }
+            RecoveryPoint::Time { .. } => None,
         }
     }
 }

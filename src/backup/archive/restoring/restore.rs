@@ -15,7 +15,8 @@ use crate::access::unpack::{Error, unpack};
 use crate::archive::pages::{Downloaded, PagedBase, Place, StoredImage};
 pub use crate::archive::pages::{LocalPages, LostObjects};
 use crate::archive::timelines::{self, BaseTimes, Indexed, Timeline};
-use crate::archive::view::ranges::{self, Range, Unreadable, ranges_of};
+use crate::archive::view::idle::IdlePeriod;
+use crate::archive::view::ranges::{self, Range, Unreadable, beginnings, ranges_of};
 use crate::manifest;
 use crate::recovery::restore_error::RestoreError;
 use rqlite_base::go::time::rfc3339;
@@ -177,7 +178,8 @@ impl Replaying<'_> {
         }
     }
 
-    /// Finds out where the timelines that may have `point` begin and end.
+    /// Finds out where the timelines that may have `point` begin and end. One that was idle from its end until
+    /// `point` reaches up to there.
     async fn ranges_for(
         &mut self,
         location: &Location,
@@ -188,13 +190,31 @@ impl Replaying<'_> {
         if timelines.is_empty() {
             return Err(store_errors::no_archive(location));
         }
-        // If the recovery point names its timeline, the objects of the others don't matter.
+        // If the recovery point names its timeline, the segments of the others don't matter.
+        let mut others = Vec::new();
         if let RecoveryPoint::Entry { timeline: name, .. } | RecoveryPoint::Time { timeline: Some(name), .. } = point
             && timelines.iter().any(|timeline| timeline.name == *name)
         {
-            timelines.retain(|timeline| timeline.name == *name);
+            (timelines, others) = timelines.into_iter().partition(|timeline| timeline.name == *name);
         }
-        Ok(ranges_of(&**self.bucket, timelines).await?)
+        let bucket = &**self.bucket;
+        let (mut ranges, unreadable) = ranges_of(bucket, timelines).await?;
+        let RecoveryPoint::Time { time, .. } = point else { return Ok((ranges, unreadable)) };
+        let mut periods = IdlePeriod::before_recoveries(&ranges, &ranges);
+        if ranges.iter().any(|range| range.has(point)) {
+            // The moment of a recovery belongs to the timeline that it begins.
+            periods.retain(|period| *time < period.until);
+        } else {
+            let others = beginnings(bucket, others, self.world.clock.now()).await?;
+            periods.extend(IdlePeriod::before_recoveries(&ranges, &others));
+            periods.extend(IdlePeriod::of_heartbeat(bucket, location.name()).await?);
+        }
+        for range in &mut ranges {
+            if periods.iter().any(|period| period.extends(range, point)) {
+                range.last.time = *time;
+            }
+        }
+        Ok((ranges, unreadable))
     }
 
     /// Restores `point`, which `range` has.

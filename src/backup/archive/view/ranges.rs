@@ -81,7 +81,7 @@ pub(crate) async fn ranges_of(
 /// Returns where a timeline begins and ends, or `None` if it has no base backup. Unreadable base backups at the
 /// beginning, and unreadable segments at the end, are left out. Fails if no base backup is readable.
 pub(crate) async fn range(bucket: &dyn Bucket, mut timeline: Timeline) -> Result<Option<Range>, Error> {
-    let has_log = !timeline.bases.is_empty();
+    let has_log = timeline.has_log();
     let Some(base) = first_base(bucket, &mut timeline).await? else { return Ok(None) };
     let mut last = base.last_entry();
     let mut damage = None;
@@ -107,15 +107,24 @@ pub(crate) async fn range(bucket: &dyn Bucket, mut timeline: Timeline) -> Result
     Ok(Some(Range { timeline, first, last, base, proved, damage }))
 }
 
-/// Like [`range`], but reads no segment, so the result ends where it begins.
-pub(crate) async fn beginning(
+/// Like [`ranges_of`], but reads no segment, so each result ends where it begins. Leaves out the timelines that can't be
+/// read.
+pub(crate) async fn beginnings(
     bucket: &dyn Bucket,
-    mut timeline: Timeline,
+    timelines: Vec<Timeline>,
     now: UnixTime,
-) -> Result<Option<Range>, Error> {
-    let Some(base) = first_base(bucket, &mut timeline).await? else { return Ok(None) };
-    let first = DatedEntry { index: base.index, time: first_time(&base, now) };
-    Ok(Some(Range { timeline, first, last: first, base, proved: None, damage: None }))
+) -> Result<Vec<Range>, Error> {
+    let mut ranges = Vec::new();
+    for mut timeline in timelines {
+        let base = match first_base(bucket, &mut timeline).await {
+            Err(error) if error.affects_one_object() => None,
+            base => base?,
+        };
+        let Some(base) = base else { continue };
+        let first = DatedEntry { index: base.index, time: first_time(&base, now) };
+        ranges.push(Range { timeline, first, last: first, base, proved: None, damage: None });
+    }
+    Ok(ranges)
 }
 
 /// Describes the oldest base backup that can be read. An old timeline may have only kept base backups left. The last of
