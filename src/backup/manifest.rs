@@ -132,15 +132,8 @@ pub async fn all_timelines(bucket: &dyn Bucket, name: &str) -> Result<Vec<Descri
     let listed = timelines::list(bucket, &archive).await?;
     let mut all: Vec<Described> =
         listed.into_iter().map(|timeline| Described { timeline, notes: Vec::new() }).collect();
-    // An unreadable manifest is ignored, because a recovery point that the operator has chosen can be restored without
-    // it.
-    let stored = match document::read::<Manifest>(bucket, name).await {
-        Err(error) if error.affects_one_object() => None,
-        stored => stored?,
-    };
-    for recorded in
-        stored.iter().flat_map(|stored| &stored.content.timelines).filter(|recorded| !recorded.roots.is_empty())
-    {
+    let stored = read_if_sound(bucket, name).await?;
+    for recorded in stored.timelines.iter().filter(|recorded| !recorded.roots.is_empty()) {
         let named = recorded.objects(&archive);
         let listed = all.iter().position(|other| other.timeline.directory == named.directory);
         let is_listed = listed.is_some();
@@ -155,6 +148,15 @@ pub async fn all_timelines(bucket: &dyn Bucket, name: &str) -> Result<Vec<Descri
     }
     all.sort_by(|one, other| one.timeline.directory.cmp(&other.timeline.directory));
     Ok(all)
+}
+
+/// Returns the manifest beside the backups of `name`. One that is missing or unreadable counts as empty, because a
+/// recovery point that the operator has chosen can be restored without it.
+pub(crate) async fn read_if_sound(bucket: &dyn Bucket, name: &str) -> Result<Manifest, Error> {
+    match document::read::<Manifest>(bucket, name).await {
+        Err(error) if error.affects_one_object() => Ok(Manifest::default()),
+        stored => Ok(stored?.map(|stored| stored.content).unwrap_or_default()),
+    }
 }
 
 impl Manifest {
@@ -220,6 +222,7 @@ impl TimelineRecord {
         let mut timeline = Timeline::new(&self.directory(archive));
         self.roots.iter().for_each(|root| timeline.add_name(root));
         timeline.known_segment = Some(self.segment).filter(|first| *first > 0);
+        timeline.reached = self.reached;
         timeline
     }
 

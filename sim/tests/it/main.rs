@@ -18,6 +18,7 @@ mod deposed_archiver;
 mod determinism;
 mod disk;
 mod distance;
+mod earlier_timelines;
 mod early_requests;
 mod every_operation;
 mod failing_store;

@@ -87,6 +87,8 @@ pub struct Timeline {
     pub(crate) retired: Vec<Indexed>,
     /// The first entry of a segment that is known to exist, even if listings don't show it yet.
     pub(crate) known_segment: Option<u64>,
+    /// An entry that the timeline is known to have had, or 0. If its log ends earlier, the last segments are lost.
+    pub(crate) reached: u64,
 }
 
 /// Returns the directory of the archive that belongs to the backups at `location`.
@@ -168,6 +170,11 @@ pub(crate) fn no_base(directory: &str) -> String {
     format!("the base backup in {directory}base/ is missing")
 }
 
+/// Returns the message for a missing `root` that no older base backup can replace.
+pub(crate) fn missing_beginning(root: &Indexed) -> String {
+    format!("{}, the oldest base backup of its timeline, is missing", root.object.name)
+}
+
 /// Returns the name of the object that says that the base backup at `index` was proved.
 pub(crate) fn proof_name(directory: &str, index: u64) -> String {
     format!("{directory}proof/{index:020}.txt")
@@ -225,6 +232,7 @@ impl Timeline {
             proofs: Default::default(),
             retired: Default::default(),
             known_segment: None,
+            reached: 0,
         }
     }
 

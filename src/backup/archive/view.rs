@@ -93,9 +93,9 @@ pub(crate) async fn timeline(bucket: &dyn Bucket, recorded: &Timeline) -> Result
 }
 
 /// Like [`timeline`], for the search for gaps. It leaves out the base backups that aren't listed yet, because the
-/// segments before them may not be listed either.
+/// segments before them may not be listed either. The end of a timeline that is being written is left to its writer.
 pub(crate) async fn timeline_to_check(bucket: &dyn Bucket, recorded: Timeline) -> Result<Timeline, Error> {
-    timeline(bucket, &Timeline { bases: Vec::new(), ..recorded }).await
+    timeline(bucket, &Timeline { bases: Vec::new(), reached: 0, ..recorded }).await
 }
 
 /// Adds the base backups that the manifest has `recorded` to those that are `listed`. A kept base backup is added even
@@ -107,6 +107,7 @@ pub(crate) async fn complete(
     recorded: &Timeline,
 ) -> Result<Timeline, Error> {
     listed.known_segment = recorded.known_segment;
+    listed.reached = recorded.reached;
     let indexes: BTreeSet<u64> = listed.bases.iter().chain(&listed.kept).map(|root| root.index).collect();
     let is_unlisted = |root: &&Indexed| !indexes.contains(&root.index);
     let names: Vec<String> = recorded.bases.iter().filter(is_unlisted).map(|root| root.object.name.clone()).collect();
@@ -117,6 +118,29 @@ pub(crate) async fn complete(
     }
     recorded.kept.iter().filter(is_unlisted).for_each(|root| listed.add(root.object.clone()));
     Ok(listed)
+}
+
+/// Returns the base backups that the manifest has `recorded` before all that were `found`, and that are lost. No older
+/// one can replace them, so their recovery points are lost too. Those that retention has moved or passed are no loss.
+pub(crate) async fn lost_beginning(
+    bucket: &dyn Bucket,
+    found: &Timeline,
+    recorded: &Timeline,
+) -> Result<Vec<Indexed>, Error> {
+    let first_found = found.bases.first().map_or(u64::MAX, |base| base.index);
+    let expired = recorded.kept.iter().chain(&recorded.retired).map(|root| root.index).max();
+    let mut lost = Vec::new();
+    for root in &recorded.bases {
+        if root.index >= first_found || Some(root.index) <= expired {
+            continue;
+        }
+        let file = objects::split(&root.object.name).1;
+        let names = ["base", "kept", "retired"].map(|shelf| format!("{}{shelf}/{file}", recorded.directory));
+        if look_up(bucket, &names).await?.iter().all(|presence| *presence == Presence::Missing) {
+            lost.push(root.clone());
+        }
+    }
+    Ok(lost)
 }
 
 /// Returns the segment in `directory` that begins at `first`, if it exists.

@@ -169,7 +169,11 @@ impl AutoBackups {
             let _offers = duties.offer();
             let archiving = async {
                 if let Some(archiver) = self.archiver() {
-                    tokio::join!(archiver.watch(), self.keep_running(|| archiver.watch_gaps(&duties.watch).boxed()));
+                    tokio::join!(
+                        archiver.watch(),
+                        self.keep_running(|| archiver.watch_gaps(&duties.watch).boxed()),
+                        self.keep_running(|| archiver.watch_earlier_timelines().boxed())
+                    );
                 }
             };
 

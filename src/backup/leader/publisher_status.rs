@@ -14,6 +14,8 @@ pub(crate) const QUORUM_TIMEOUT: Duration = Duration::from_secs(10);
 pub enum Upkeep {
     /// Reading objects back, and looking for gaps.
     Check,
+    /// Looking for gaps in earlier timelines, which the newest state doesn't depend on.
+    EarlierCheck,
     /// Removing what has expired (retention).
     Removal,
 }
@@ -32,7 +34,7 @@ pub(crate) struct PublisherStatus {
     /// Whether somebody has removed one of the newest objects, and no round has succeeded since.
     pub has_lost_objects: bool,
     /// For each [`Upkeep`], why it has failed the last time.
-    pub upkeep_errors: [Option<String>; 2],
+    pub upkeep_errors: [Option<String>; 3],
     /// Whether the object store enforces the conditions of all kinds of writes. `None` until they have been tried.
     pub enforces_conditions: Option<bool>,
     /// `None` until the object store was tested.

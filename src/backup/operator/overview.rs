@@ -12,18 +12,20 @@ use futures::future::try_join3;
 
 use crate::access::identity;
 use crate::access::unpack::Error;
+use crate::archive::checks::findings::Findings;
 use crate::archive::names::{NamedPoint, Names};
 use crate::archive::timelines::{self, SegmentReader, Timeline};
 use crate::archive::view::idle::IdlePeriod;
 use crate::archive::view::ranges::{Range, range};
 use crate::archive::writing::archiver::Archiver;
 use crate::full::memory::AutoBackups;
+use crate::manifest::{self, TimelineRecord};
 use crate::past::ancestry::{Ancestor, Ancestry};
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{Bucket, has_time, split};
 use rqlite_store::ids::TimelineId;
 use rqlite_store::points::DatedEntry;
-use rqlite_store::schedule::{Duty, FINDINGS_MAX};
+use rqlite_store::schedule::Duty;
 
 /// Number of full backups that are described. Each takes a request.
 const FULL_BACKUPS_MAX: usize = 50;
@@ -96,23 +98,33 @@ impl AutoBackups {
     async fn archive_overview(&self, bucket: &dyn Bucket, archiver: &Archiver) -> Result<Overview, Error> {
         let ancestry = Ancestry::outline(bucket, archiver).await?;
         let recoveries = IdlePeriod::before_recoveries(&ancestry.all, &ancestry.all);
+        let findings = archiver.recorded_findings();
         let mut overview = Overview::default();
         for ancestor in ancestry.ancestors.iter().rev() {
             let Range { timeline, first, base, .. } = &ancestor.range;
             let mut bases = bases(bucket, timeline).await?;
             bases.retain(|base| ancestor.shares(base.index));
             overview.base_backups.extend(bases.iter().map(|base| (timeline.name.clone(), *base)));
-            let kept = timeline.kept_points().filter(|(_, kept)| ancestor.shares(kept.index));
+            let is_own = timeline.name == self.store.log().applied_end().timeline;
+            let broken = if is_own { findings.in_own(timeline) } else { findings.in_earlier(timeline) };
+            let kept =
+                timeline.kept_points().filter(|(_, kept)| ancestor.shares(kept.index) && !broken.contains(&kept.index));
             overview.kept.extend(kept.map(|(_, kept)| (timeline.name.clone(), kept)));
             let restored_ms = base.times().restored_ms;
             overview.recoveries.extend((restored_ms > 0).then(|| UnixTime::from_millis(restored_ms)));
-            let whole = |to| Extent { timeline: timeline.name.clone(), from: *first, to };
-            if timeline.name == self.store.log().applied_end().timeline {
-                let end = self.end_of_own(bucket, ancestor, bases.last().copied()).await?;
-                overview.add(whole(end), &bases, &self.recorded_gaps(timeline));
+            let to = if is_own {
+                self.end_of_own(bucket, ancestor, bases.last().copied()).await?
             } else {
-                overview.ranges.push(whole(end_of(bucket, ancestor, bases.last().copied(), &recoveries).await?));
+                end_of(bucket, ancestor, bases.last().copied(), &recoveries).await?
+            };
+            overview.add(Extent { timeline: timeline.name.clone(), from: *first, to }, &bases, &broken);
+        }
+        if !findings.earlier.is_empty() {
+            let archive = timelines::root(&self.location);
+            for recorded in manifest::read_if_sound(bucket, self.location.name()).await?.timelines {
+                overview.gaps.extend(lost_beginning(&recorded, &archive, &ancestry.all, &findings));
             }
+            overview.gaps.sort_by_key(|gap| gap.from.time);
         }
         Ok(overview)
     }
@@ -139,17 +151,6 @@ impl AutoBackups {
         let idle = idle.filter(|idle| idle.follows(&own.range.timeline.name, index));
         let saved_until = self.world.clock.now().saturating_sub(self.age_of_unsaved_writes());
         Ok(DatedEntry { index, time: idle.map_or(written, |idle| idle.until.max(written)).min(saved_until) })
-    }
-
-    /// Returns the indexes of the base backups after which the log may have a gap.
-    fn recorded_gaps(&self, timeline: &Timeline) -> BTreeSet<u64> {
-        let findings = self.store.schedule().last(Duty::GapSearch).findings;
-        let mut broken = BTreeSet::from_iter(findings.iter().filter_map(|index| index.parse::<u64>().ok()));
-        // The record has room for the newest findings only, so nothing is known of the spans before these.
-        if let Some(oldest) = broken.first().copied().filter(|_| findings.len() == FINDINGS_MAX) {
-            broken.extend(timeline.bases.iter().map(|base| base.index).filter(|index| *index < oldest));
-        }
-        broken
     }
 
     /// Returns the newest full backups, and the number of all.
@@ -202,6 +203,20 @@ async fn bases(bucket: &dyn Bucket, timeline: &Timeline) -> Result<Vec<DatedEntr
         }
     }
     Ok(bases)
+}
+
+/// Returns the part of a `recorded` timeline before its first base backup that is left, if the search for gaps has found
+/// that part lost. `all` has the timelines that have such a base backup.
+fn lost_beginning(recorded: &TimelineRecord, archive: &str, all: &[Range], findings: &Findings) -> Option<Extent> {
+    let left = all.iter().find(|range| range.timeline.name == recorded.timeline && range.timeline.has_log());
+    let named = recorded.objects(archive);
+    let is_found =
+        |index: u64| findings.earlier.iter().any(|entry| entry.timeline == named.name && entry.index == index);
+    let lost = named.bases.iter().find(|base| is_found(base.index))?;
+    let from = DatedEntry { index: lost.index, time: timelines::times(&lost.object.name)?.time };
+    let end = DatedEntry { index: recorded.reached, time: UnixTime::from_millis(recorded.ended_ms).max(from.time) };
+    let to = left.map_or(end, |left| left.first);
+    (left.is_none() || from.index < to.index).then(|| Extent { timeline: recorded.timeline.clone(), from, to })
 }
 
 /// Returns the end of an ended timeline. If one of the `recoveries` has taken its last state, that state lasted until

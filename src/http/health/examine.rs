@@ -430,6 +430,7 @@ fn backups(backups: Option<&AutoBackups>) -> Vec<Problem> {
         .upkeep_error(Upkeep::Check)
         .filter(|_| damaged.is_none())
         .or(of_archive(Upkeep::Check))
+        .or(of_archive(Upkeep::EarlierCheck))
         .or(backups.manifest_error());
     found.extend(check.filter(|_| !has_failed).map(|text| Problem::new(&kind::CHECKS_FAIL, text).logged()));
     let removal = backups.upkeep_error(Upkeep::Removal).or(of_archive(Upkeep::Removal));

@@ -1,5 +1,6 @@
 //! Checks the whole timeline that this leader writes for gaps, because lifecycle rules and people remove objects.
 //! Reports each gap. If the newest recovery points come after a gap, asks for a new base backup, which heals the gap.
+//! The check of [earlier timelines](super::earlier) uses the same search.
 //!
 //! The timeline is checked in *spans*: a span is a base backup with the segments up to the next base backup.
 
@@ -11,6 +12,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
+use super::findings::Findings;
 use crate::archive::view::ranges::first_time;
 use crate::archive::writing::archiver::{Archiver, Gaps, OpenGap};
 
@@ -24,11 +26,12 @@ use crate::archive::view::spans::{Extent, Span, Spans};
 use crate::config::DAY;
 use crate::leader::pace::Pace;
 use crate::leader::publisher_status::Upkeep;
+use crate::manifest::TimelineRecord;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::UnixTime;
 use rqlite_objects::{self as objects, Bucket};
 use rqlite_store::points::DatedEntry;
-use rqlite_store::schedule::{Duty, FINDINGS_MAX, Progress};
+use rqlite_store::schedule::{Duty, Progress};
 
 /// The time between two checks is this many upload intervals, but at most `CHECK_INTERVAL_MAX`. The guide promises that
 /// a gap is found within a minute, and this limit leaves some seconds for the check itself.
@@ -39,7 +42,7 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(45);
 /// In a longer timeline, these are checked only once in each [`FULL_CHECK_INTERVAL`], because object stores charge for
 /// each thousand listed names.
 const SEGMENTS_SHORT_MAX: usize = 1_000;
-const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
+pub(super) const FULL_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// Shortest time between two scheduled checks, while gaps come or go.
 const FINDINGS_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,6 +66,8 @@ pub(crate) type SharedWatch = tokio::sync::Mutex<GapWatch>;
 #[derive(Default)]
 pub(crate) struct GapWatch {
     directory: String,
+    /// Whether it is an earlier timeline, to which this leader adds nothing.
+    has_ended: bool,
     /// The spans, by the index of their base backups.
     spans: BTreeMap<u64, Checked>,
     fully_checked_at: Option<Instant>,
@@ -91,7 +96,7 @@ impl Archiver {
     /// Periodically checks the timeline while this node writes it. Never returns.
     pub(crate) async fn watch_gaps(&self, shared: &SharedWatch) {
         let every = self.job.settings.every;
-        let interval = (every * CHECK_UPLOADS).min(CHECK_INTERVAL_MAX).max(self.check_interval());
+        let interval = self.gap_check_interval();
         let mut pace = Pace::new(&self.store, interval);
         *shared.lock().await = GapWatch::default();
         self.record_gaps(Gaps::default());
@@ -110,11 +115,10 @@ impl Archiver {
                 || self.upkeep_error(Upkeep::Check).is_some();
             let directory = self.directory().unwrap_or_default();
             if directory != watch.directory {
-                let findings = |duty| self.store.schedule().last(duty).findings;
-                let suspects = findings(Duty::GapSearch).iter().filter_map(|index| index.parse().ok()).collect();
+                let suspects = self.recorded_findings().own.into_iter().collect();
                 *watch = GapWatch { directory, suspects, ..GapWatch::default() };
-                watch.soundness.suspects =
-                    findings(Duty::Scrub).iter().filter_map(|name| Some(ObjectId::parse(name)?.1)).collect();
+                let damaged = self.store.schedule().last(Duty::Scrub).findings;
+                watch.soundness.suspects = damaged.iter().filter_map(|name| Some(ObjectId::parse(name)?.1)).collect();
                 self.record_gaps(Gaps::default());
             }
             if is_due && !watch.directory.is_empty() {
@@ -130,11 +134,21 @@ impl Archiver {
         }
     }
 
+    /// Returns the usual time between two checks.
+    pub(super) fn gap_check_interval(&self) -> Duration {
+        (self.job.settings.every * CHECK_UPLOADS).min(CHECK_INTERVAL_MAX).max(self.check_interval())
+    }
+
+    /// Returns what this leader has found, as the replicated state is to have it.
+    fn findings(&self) -> Vec<String> {
+        Findings { own: self.broken_bases(), earlier: self.earlier_losses().findings }.encode()
+    }
+
     /// Returns the time between two scheduled checks of the older spans.
     pub(crate) fn gap_search_interval(&self) -> Duration {
         let last = self.store.schedule().last(Duty::GapSearch);
         // The next leader should know of a gap that the frequent check has found.
-        if last.error.is_empty() && last.findings.len() != self.broken_spans().min(FINDINGS_MAX) {
+        if last.error.is_empty() && last.findings != self.findings() {
             return FINDINGS_INTERVAL;
         }
         let [_, last_write, _] = self.restorable();
@@ -147,16 +161,15 @@ impl Archiver {
         let mut watch = watch.lock().await;
         let position = self.check(&mut watch, Some(position)).await?;
 
-        Ok(Progress { position, findings: watch.broken().map(u64::to_string).collect(), ..Progress::default() })
+        Ok(Progress { position, findings: self.findings(), ..Progress::default() })
     }
 
-    /// Returns the index from which on this node can decrypt the timeline. After a change of keys, an operator may keep
-    /// the older keys only in a safe, and that must not be reported as a gap.
-    fn readable_from(&self) -> u64 {
-        let Some(recorded) = self.keeper.known().and_then(|known| known.timeline().cloned()) else { return 0 };
+    /// Returns the index from which on this node can decrypt a timeline, or `None` if it lacks even the last key. After
+    /// a change of keys, an operator may keep the older keys only in a safe, and that must not be reported as a gap.
+    pub(super) fn readable_from(&self, recorded: &TimelineRecord) -> Option<u64> {
         let locked =
             recorded.keys.iter().rposition(|period| !self.location.can_decrypt(&*self.world.disk, &period.encrypt_to));
-        locked.and_then(|locked| recorded.keys.get(locked + 1)).map_or(0, |next| next.from)
+        locked.map_or(Some(0), |locked| Some(recorded.keys.get(locked + 1)?.from))
     }
 
     /// Checks the newest span. With `older`, also checks all pages, and some spans from that index on. Returns the
@@ -167,14 +180,28 @@ impl Archiver {
         }
         let bucket: Arc<dyn Bucket> = self.background_bucket()?.into();
         let mut timeline = view::timeline_to_check(&*bucket, self.recorded(&watch.directory)).await?;
-        let readable_from = self.readable_from();
+        let readable_from = self.keeper.known().and_then(|known| self.readable_from(known.timeline()?)).unwrap_or(0);
+        self.check_timeline(&bucket, &mut timeline, readable_from, watch, older).await
+    }
+
+    /// Does what [`Self::check`] does in any `timeline`. Takes the base backups before `readable_from` out of it.
+    pub(super) async fn check_timeline(
+        &self,
+        bucket: &Arc<dyn Bucket>,
+        timeline: &mut Timeline,
+        readable_from: u64,
+        watch: &mut GapWatch,
+        older: Option<u64>,
+    ) -> Result<u64, Error> {
         timeline.kept.retain(|base| base.index >= readable_from);
         timeline.bases.retain(|base| base.index >= readable_from);
+        let timeline = &*timeline;
         let has_base = |index: &u64| timeline.bases.iter().any(|base| base.index == *index);
         if let Some((oldest, checked)) = watch.spans.first_key_value()
             && !has_base(oldest)
             && *oldest >= readable_from
             && self.job.settings.keep.is_none()
+            && !watch.has_ended
         {
             tracing::error!(
                 "somebody has removed {}, so the oldest recovery points are lost",
@@ -184,8 +211,8 @@ impl Archiver {
         watch.spans.retain(|index, _| has_base(index));
         let bytes_max =
             self.http.bandwidth().map_or(u64::MAX, |limit| limit.bytes_per_second().saturating_mul(READING_SECONDS));
-        watch.soundness.check(&bucket, &timeline, older.is_some(), bytes_max.min(BYTES_READ_MAX)).await?;
-        let before = mem::replace(&mut watch.faults, watch.soundness.faults(&timeline));
+        watch.soundness.check(bucket, timeline, older.is_some(), bytes_max.min(BYTES_READ_MAX)).await?;
+        let before = mem::replace(&mut watch.faults, watch.soundness.faults(timeline));
         for (_, DatedEntry { index, time }) in
             timeline.kept_points().filter(|(_, kept)| !before.contains_key(&kept.index))
         {
@@ -195,17 +222,17 @@ impl Archiver {
         }
         // The span after the newest base backup is checked first. A gap there is repaired by a new base backup, which
         // must not wait until all older spans of a long timeline have been checked.
-        self.check_spans(&bucket, &timeline, timeline.bases.len().saturating_sub(1), watch).await?;
+        self.check_spans(bucket, timeline, timeline.bases.len().saturating_sub(1), watch).await?;
         let Some(older) = older else { return Ok(0) };
         let mut next = None;
         if timeline.bases.len() > 1
             && let Some(from) = timeline.bases.iter().position(|base| base.index >= older)
         {
-            next = self.check_spans(&bucket, &timeline, from, watch).await?;
+            next = self.check_spans(bucket, timeline, from, watch).await?;
         }
         for (at, base) in timeline.bases.iter().enumerate() {
             if watch.is_in_doubt(base.index) {
-                self.check_spans(&bucket, &timeline, at, watch).await?;
+                self.check_spans(bucket, timeline, at, watch).await?;
             }
         }
         watch.suspects.clear();
@@ -213,8 +240,9 @@ impl Archiver {
         Ok(next.unwrap_or(0))
     }
 
-    /// Checks the spans of `timeline` from the base backup at position `from` on, and records the result for /status.
-    /// If it stops before the last span, returns the index of the base backup at which to continue.
+    /// Checks the spans of `timeline` from the base backup at position `from` on, and records the result for /status
+    /// if this leader writes that timeline. If it stops before the last span, returns the index of the base backup at
+    /// which to continue.
     async fn check_spans(
         &self,
         bucket: &Arc<dyn Bucket>,
@@ -237,7 +265,10 @@ impl Archiver {
             let is_faulty = fault.is_some();
             let is_reported = fault.as_ref().is_some_and(is_known);
             let mut extent = match fault {
-                None => self.check_span(bucket, &span, before.filter(|before| before.is_settled())).await?,
+                None => {
+                    let settled = before.filter(|before| before.is_settled());
+                    self.check_span(bucket, &span, settled, span.end.is_none() && !watch.has_ended).await?
+                }
                 gap => Extent::new(None, gap),
             };
             if let Some(forbidden) =
@@ -257,9 +288,14 @@ impl Archiver {
                     continue;
                 }
                 let last = extent.last.map_or(span.base.index, |last| last.index);
-                let until =
-                    span.end.map_or("the next base backup, which follows now".into(), |end| format!("entry {end}"));
-                let lost = if is_faulty {
+                let until = match span.end {
+                    Some(end) => format!("entry {end}"),
+                    None if watch.has_ended => "the end of this earlier timeline".into(),
+                    None => "the next base backup, which follows now".into(),
+                };
+                let lost = if is_faulty && watch.has_ended {
+                    "The base backups of this earlier timeline that need this object are lost".into()
+                } else if is_faulty {
                     "The base backups that need this object are lost; the next one replaces it from this node's database".into()
                 } else {
                     format!("Recovery points after log entry {last} are lost, until {until}")
@@ -280,20 +316,22 @@ impl Archiver {
             };
             watch.spans.insert(base.index, checked);
         }
-        self.record_gaps(watch.gaps(&**bucket, timeline, self.world.clock.now()).await?);
+        if !watch.has_ended {
+            self.record_gaps(watch.gaps(&**bucket, timeline, self.world.clock.now()).await?);
+        }
         Ok(next)
     }
 
     /// Checks one span. If it was checked `before`, reads only the new segments, unless something that was checked has
-    /// changed.
+    /// changed. `is_newest` says that the newest state of this cluster depends on the span.
     async fn check_span(
         &self,
         bucket: &Arc<dyn Bucket>,
         span: &Span<'_>,
         before: Option<&Checked>,
+        is_newest: bool,
     ) -> Result<Extent, Error> {
         let base = &span.base.object;
-        let is_newest = span.end.is_none();
         let reads_base = before.map_or(is_newest && base.size <= BYTES_READ_MAX, |before| before.base != *span.base);
         if reads_base && !timelines::is_paged(&base.name) {
             match unpack(&self.world, &**bucket, &base.name, None, &mut 0).await {
@@ -307,7 +345,7 @@ impl Archiver {
             let has_grown = span.segments.len() > before.segments;
             match before.extent.gap {
                 None if has_grown || before.end != span.end => return span.read(bucket, before.segments).await,
-                Some(_) if has_grown && before.end.is_some() => {}
+                Some(_) if has_grown && !is_newest => {}
                 _ => return Ok(before.extent.clone()),
             }
         }
@@ -319,6 +357,16 @@ impl Archiver {
 }
 
 impl GapWatch {
+    /// Returns the watch of an earlier timeline, in which an earlier leader has found gaps after the `suspects`.
+    pub(super) fn of_ended(directory: String, suspects: BTreeSet<u64>) -> Self {
+        Self { directory, has_ended: true, suspects, soundness: Soundness::by_listing(), ..Self::default() }
+    }
+
+    /// Returns the last entry that the checks have seen in a segment, or 0.
+    pub(super) fn reached(&self) -> u64 {
+        self.spans.values().filter_map(|span| span.extent.last).map(|last| last.index).max().unwrap_or(0)
+    }
+
     pub(crate) fn has_checked(&self) -> bool {
         self.fully_checked_at.is_some()
     }
@@ -329,9 +377,11 @@ impl GapWatch {
         self.spans.get(&index).map_or(is_faulty || self.suspects.contains(&index), |span| span.is_faulty != is_faulty)
     }
 
-    /// Returns the indexes of the spans that have a gap, the newest first.
-    fn broken(&self) -> impl Iterator<Item = &u64> {
-        self.spans.iter().rev().filter(|(_, span)| span.extent.gap.is_some()).map(|(index, _)| index)
+    /// Returns the indexes of the spans that have a gap, and of the kept base backups that are lost, the newest first.
+    fn broken(&self, timeline: &Timeline) -> Vec<u64> {
+        let kept = timeline.kept_points().map(|(_, kept)| kept.index).filter(|index| self.faults.contains_key(index));
+        let spans = self.spans.iter().filter(|(_, span)| span.extent.gap.is_some()).map(|(index, _)| *index);
+        BTreeSet::from_iter(kept.chain(spans)).into_iter().rev().collect()
     }
 
     fn segments(&self) -> usize {
@@ -349,7 +399,7 @@ impl GapWatch {
     /// Returns what the checks have found in `timeline`, and the index of the base backup with which its last stretch
     /// begins. A base backup that can't be read counts as a gap even if the log leads past it, so that a new one
     /// replaces it.
-    fn judge(&self, timeline: &Timeline) -> (Gaps, Option<u64>) {
+    pub(super) fn judge(&self, timeline: &Timeline) -> (Gaps, Option<u64>) {
         let mut coverage = Coverage::default();
         for &Indexed { index, .. } in &timeline.bases {
             let extent = self.spans.get(&index).map(|span| span.extent.clone()).unwrap_or_default();
@@ -371,7 +421,7 @@ impl GapWatch {
             unbroken_from: None,
             unsound: self.soundness.unsound(),
             segments: Some(self.segments()),
-            broken_spans: self.broken().count(),
+            broken: self.broken(timeline),
         };
         (gaps, coverage.stretches.last().map(|(first, _)| *first))
     }

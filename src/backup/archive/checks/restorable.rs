@@ -10,10 +10,11 @@ use futures::future::ready;
 use crate::access::unpack::{Error, unpack};
 use crate::archive::timelines::{self, Indexed, LastEntry, Timeline, list_kind};
 use crate::archive::view::coverage::{Coverage, SpanFacts};
-use crate::archive::view::list_objects;
-use crate::archive::view::ranges::{describe_kept, describe_points, first_time};
+use crate::archive::view::ranges::{beginnings, describe_kept, describe_points, first_time, known_ends};
 use crate::archive::view::soundness::{BYTES_READ_MAX, Soundness};
 use crate::archive::view::spans::{Extent, Spans};
+use crate::archive::view::{list_objects, lost_beginning};
+use crate::manifest::{self, Described};
 use rqlite_base::go::bytes::friendly;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::{UnixTime, World};
@@ -65,6 +66,32 @@ impl fmt::Display for Stretch {
         let gap = self.gap.as_ref().map(Error::to_string);
         f.write_str(&describe_points(&self.timeline, first, self.last, gap.as_deref()))
     }
+}
+
+/// Returns the timelines beside the backups of `name`, each with the end that its successors know of. Also describes the
+/// losses that only the manifest shows: the beginning of a timeline, or all of it.
+pub async fn timelines_and_losses(
+    world: &World,
+    bucket: &dyn Bucket,
+    name: &str,
+) -> Result<(Vec<Described>, Vec<String>), Error> {
+    let mut all = manifest::all_timelines(bucket, name).await?;
+    let found = Vec::from_iter(all.iter().map(|described| described.timeline.clone()));
+    let mut losses = Vec::new();
+    for recorded in manifest::read_if_sound(bucket, name).await?.timelines {
+        let named = recorded.objects(&timelines::root_of(name));
+        let empty = Timeline::new(&named.directory);
+        let left = found.iter().find(|timeline| timeline.directory == named.directory).unwrap_or(&empty);
+        if let Some(root) = lost_beginning(bucket, left, &named).await?.first() {
+            let why = timelines::missing_beginning(root);
+            losses.push(format!("timeline {} has lost recovery points: {why}", named.name));
+        }
+    }
+    let ends = known_ends(&beginnings(bucket, found, world.clock.now()).await?);
+    for Described { timeline, .. } in &mut all {
+        timeline.reached = timeline.reached.max(ends.get(&timeline.name).copied().unwrap_or(0));
+    }
+    Ok((all, losses))
 }
 
 impl Restorable {

@@ -19,7 +19,7 @@ use super::scan::find_copy;
 use crate::access::document::{self, ATTEMPTS_MAX};
 use crate::access::unpack::Error;
 use crate::archive::restoring::restore::OnProgress;
-use crate::archive::timelines;
+use crate::archive::timelines::{self, Timeline};
 use crate::config;
 use crate::lineage::evidence::Evidence;
 use crate::lineage::rule::{Verdict, decide};
@@ -70,10 +70,23 @@ pub fn prune<'a>(
         let mut collector = Collector::default();
         let copied = collector.copy_roots(&mut pass).await?;
         copied.failure.clone().map_or(Ok(()), Err)?;
+        let record_roots = |stored: &mut Manifest| {
+            copied.record(stored);
+            // This also forgets the base backups that were lost, so that nobody reports them any more.
+            for recorded in stored.timelines.iter_mut().filter(|it| ended.contains(&it.directory(&archive))) {
+                recorded.roots.retain(|root| !root.starts_with("base/"));
+            }
+        };
+        let is_changing = !is_dry_run && !ended.is_empty();
+        if is_changing {
+            // A leader takes a root for lost that is missing although the manifest names it. An error is ignored here,
+            // because a full store takes the manifest only after the removal.
+            drop(record(&*bucket, location, record_roots).await);
+        }
         let removed = collector.remove(&pass, &copied).await?;
-        if !is_dry_run && !ended.is_empty() {
+        if is_changing {
             let edit = |stored: &mut Manifest| {
-                copied.record(stored);
+                record_roots(stored);
                 // From now on, the leader manages what is left.
                 stored
                     .timelines
@@ -180,6 +193,12 @@ async fn find_ended(
         });
         manifest.timelines[at].ended_ms = manifest.timelines[at].ended_ms.max(written.as_millis());
         listed.push((at, timeline));
+    }
+    // Only the manifest knows of a timeline that is lost altogether.
+    for (at, recorded) in manifest.timelines.iter().enumerate() {
+        if !recorded.objects(&archive).bases.is_empty() && listed.iter().all(|(other, _)| *other != at) {
+            listed.push((at, Timeline::new(&recorded.directory(&archive))));
+        }
     }
     // This machine's clock may be ahead, so the object store's clock has to confirm the age.
     let now = clock.min(store_now);

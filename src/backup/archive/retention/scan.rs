@@ -90,8 +90,8 @@ impl Archiver {
         cleaned.map(drop)
     }
 
-    /// Looks for named recovery points that have lost objects. The search for gaps covers only the timeline that this
-    /// leader writes, and names outlast their timelines.
+    /// Looks for named recovery points that have lost objects. The search for gaps covers only this cluster's past, and
+    /// a name may be in any timeline.
     async fn check_names(&self, bucket: &Arc<dyn Bucket>, named: &[NamedPoint]) -> Result<(), RoundError> {
         let mut lost = Vec::new();
         for point in named {

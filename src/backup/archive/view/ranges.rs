@@ -1,5 +1,6 @@
 //! Finds out where timelines begin and end, and which one has a recovery point.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::access::unpack::Error;
@@ -159,6 +160,18 @@ pub fn meant<'a>(ranges: &'a [Range], point: &RecoveryPoint) -> Vec<&'a Range> {
 pub fn ends(ranges: &[Range]) -> Vec<&Range> {
     let is_followed = |range: &Range| ranges.iter().any(|next| next.base.previous.timeline == range.timeline.name);
     ranges.iter().filter(|range| !is_followed(range)).collect()
+}
+
+/// Returns, for the timelines that these `successors` have followed, the last entry that each is known to have had.
+pub(crate) fn known_ends(successors: &[Range]) -> BTreeMap<TimelineId, u64> {
+    let mut ends = BTreeMap::<TimelineId, u64>::new();
+    for Range { base, .. } in successors {
+        for end in base.previous.known().into_iter().chain(base.origin().end) {
+            let known = ends.entry(end.timeline).or_default();
+            *known = end.index.max(*known);
+        }
+    }
+    ends
 }
 
 /// Describes the recovery points of `timeline` from `first` to `last`. `damage` is why there are no more. Scripts match

@@ -45,6 +45,11 @@ impl Soundness {
         Self { first: Some(0), ..Self::default() }
     }
 
+    /// Returns one that reads an object back only if its size or its time changes.
+    pub(crate) fn by_listing() -> Self {
+        Self { first: Some(u64::MAX), ..Self::default() }
+    }
+
     pub(crate) fn objects(&self) -> impl Iterator<Item = &Object> {
         self.inventory.objects().map(|(object, _)| object)
     }

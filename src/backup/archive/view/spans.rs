@@ -34,6 +34,8 @@ pub(crate) struct Span<'a> {
     /// Index of the next base backup, if there is one.
     pub end: Option<u64>,
     next_base: Option<&'a Indexed>,
+    /// In the last span, [`Timeline::reached`]. Otherwise 0.
+    reached: u64,
 }
 
 /// How far a replay gets with the segments of a span.
@@ -75,7 +77,8 @@ impl<'a> Spans<'a> {
             segments.push(segment);
         }
         self.shared = segments.last().cloned();
-        Ok(Some(Span { directory: &self.timeline.directory, base, segments, end, next_base: later.first() }))
+        let reached = if end.is_none() { self.timeline.reached } else { 0 };
+        Ok(Some(Span { directory: &self.timeline.directory, base, segments, end, next_base: later.first(), reached }))
     }
 }
 
@@ -149,7 +152,15 @@ impl Span<'_> {
                 Err(error) => return Err(error),
             }
         }
-        let gap = if self.end > Some(next) { unless_there(next).await? } else { None };
+        let gap = if self.end > Some(next) {
+            unless_there(next).await?
+        } else if self.reached >= next.max(self.base.index + 1)
+            && view::segment(&**bucket, self.directory, next).await?.is_none()
+        {
+            missing(next)
+        } else {
+            None
+        };
         // The base backup of a load is uploaded before its entry.
         let ends_at_load = match self.next_base.filter(|base| base.index == next) {
             Some(base) => match timelines::describe(&**bucket, &base.object.name).await {

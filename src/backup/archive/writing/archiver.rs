@@ -15,6 +15,7 @@ use parking_lot::{Mutex, MutexGuard};
 use serde_json::{Value, json};
 use tokio::time::{Instant, timeout};
 
+use crate::archive::checks::findings::Findings;
 use crate::archive::pages::{Inheritance, LastPages, ObjectId};
 use crate::archive::retention::collector::Collector;
 use crate::archive::settings::ArchiveSettings;
@@ -89,6 +90,8 @@ struct ArchiveStatus {
     last: Option<UnixTime>,
     proved: Option<UnixTime>,
     gaps: Gaps,
+    /// `None` until this leader has checked the earlier timelines.
+    earlier: Option<EarlierLosses>,
     /// When the running upload of a base backup began. The upload holds the strong reference, so this expires when it
     /// ends.
     base_upload: Weak<Instant>,
@@ -124,8 +127,27 @@ pub(crate) struct Gaps {
     pub(crate) unsound: BTreeSet<ObjectId>,
     /// The number of segments that were checked. `None` before the first check.
     pub(crate) segments: Option<usize>,
-    /// The number of spans that have a gap.
-    pub(crate) broken_spans: usize,
+    /// See [`Findings::own`].
+    pub(crate) broken: Vec<u64>,
+}
+
+/// What the last check has found in the earlier timelines.
+#[derive(Clone, Default)]
+pub(crate) struct EarlierLosses {
+    /// Why recovery points can't be restored, oldest first.
+    pub(crate) reasons: Vec<String>,
+    /// See [`Findings::earlier`].
+    pub(crate) findings: Vec<TimelineEntry>,
+}
+
+impl EarlierLosses {
+    /// Describes the `findings` of another leader, which don't name the objects.
+    pub(crate) fn of_findings(findings: Vec<TimelineEntry>) -> Self {
+        let reason = |TimelineEntry { timeline, index }: &TimelineEntry| {
+            format!("timeline {timeline} has a lost or damaged object at or after log entry {index}")
+        };
+        Self { reasons: findings.iter().rev().map(reason).collect(), findings }
+    }
 }
 
 /// What a leader remembers between rounds.
@@ -234,6 +256,21 @@ impl Archiver {
         self.archive_status().gaps = gaps;
     }
 
+    pub(crate) fn record_earlier_losses(&self, losses: Option<EarlierLosses>) {
+        self.archive_status().earlier = losses;
+    }
+
+    /// Until its first check, a leader repeats what the one before has found. So does a follower.
+    pub(crate) fn earlier_losses(&self) -> EarlierLosses {
+        let checked = self.directory().and_then(|_| self.archive_status().earlier.clone());
+        checked.unwrap_or_else(|| EarlierLosses::of_findings(self.recorded_findings().earlier))
+    }
+
+    /// Returns what the search for gaps has last recorded in the replicated state.
+    pub(crate) fn recorded_findings(&self) -> Findings {
+        Findings::decode(&self.store.schedule().last(Duty::GapSearch).findings)
+    }
+
     /// Notes why named recovery points can't be restored, and logs the reasons that are new.
     pub(crate) fn record_lost_names(&self, reasons: Vec<String>) {
         let before = std::mem::replace(&mut self.archive_status().lost_names, reasons.clone());
@@ -247,8 +284,8 @@ impl Archiver {
         status.proved = range.and_then(|range| range.proved);
     }
 
-    pub(crate) fn broken_spans(&self) -> usize {
-        self.archive_status().gaps.broken_spans
+    pub(crate) fn broken_bases(&self) -> Vec<u64> {
+        self.archive_status().gaps.broken.clone()
     }
 
     pub(crate) fn checked_segments(&self) -> Option<usize> {
@@ -293,17 +330,14 @@ impl Archiver {
         status.gaps.open_gap.and(status.gaps.reasons.last().cloned())
     }
 
-    /// Returns the number of gaps in the timeline, and of named recovery points that are lost.
+    /// Returns the number of gaps in this and the earlier timelines, and of named recovery points that are lost.
     pub fn gaps(&self) -> usize {
+        let earlier = self.earlier_losses().reasons.len();
         let status = self.archive_status();
         // Until its first check, a leader repeats what the one before has found.
         let is_checked = status.gaps.segments.is_some();
-        let gaps = if is_checked {
-            status.gaps.reasons.len()
-        } else {
-            self.store.schedule().last(Duty::GapSearch).findings.len()
-        };
-        gaps + status.lost_names.len()
+        let own = if is_checked { status.gaps.reasons.len() } else { self.recorded_findings().own.len() };
+        earlier + own + status.lost_names.len()
     }
 
     /// Notes that the archive has everything that was written until `time`.
@@ -499,6 +533,7 @@ impl Archiver {
         let health = self.health().clone();
         let [first, last] = status.unbroken();
         let open_gap = status.gaps.open_gap.and(status.gaps.reasons.last()).cloned();
+        let check_error = self.upkeep_error(Upkeep::Check).or(self.upkeep_error(Upkeep::EarlierCheck));
         json!({
             "line": status.timeline,
             "index": status.index,
@@ -507,9 +542,9 @@ impl Archiver {
             "restorable_from": rfc3339(first),
             "restorable_to": rfc3339(last),
             "proved_up_to": rfc3339(status.proved),
-            "gaps": ([status.lost_names, status.gaps.reasons].concat()),
+            "gaps": ([status.lost_names, self.earlier_losses().reasons, status.gaps.reasons].concat()),
             "last_error": health.error.map(|error| error.text).or(open_gap).unwrap_or_default(),
-            "last_check_error": self.upkeep_error(Upkeep::Check).unwrap_or_default(),
+            "last_check_error": check_error.unwrap_or_default(),
             "last_removal_error": self.upkeep_error(Upkeep::Removal).unwrap_or_default(),
         })
     }

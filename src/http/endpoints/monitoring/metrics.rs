@@ -184,7 +184,7 @@ fn describe(api: &Api, registry: &mut Registry) {
         register("history_last_timestamp", help, last);
         let help = "Unix time up to which the log archive has been verified, or 0";
         register("history_proved_timestamp", help, proved);
-        let help = "Gaps in the current timeline of the log archive: objects that are missing or damaged";
+        let help = "Gaps in the log archive, also in earlier timelines: objects that are missing or damaged";
         registry.register("history_gaps", help, ConstGauge::new(archiver.gaps() as i64));
     }
 

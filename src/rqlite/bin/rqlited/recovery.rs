@@ -12,8 +12,8 @@ use std::time::Duration;
 use futures::future;
 use rqlite::backup::archive::names::Names;
 use rqlite::backup::archive::prove::prove;
-use rqlite::backup::archive::restorable::Restorable;
-use rqlite::backup::manifest::{self, Described};
+use rqlite::backup::archive::restorable::{Restorable, timelines_and_losses};
+use rqlite::backup::manifest::Described;
 use rqlite::backup::recovery::{self, RecoverySource};
 use rqlite::backup::{Cause, RestoreError, archive, config, store_errors};
 use rqlite::db::check::{CheckError, check, destroyed_in_file};
@@ -146,7 +146,8 @@ async fn show_restorable(world: &World, settings: &config::Restore) -> Result<()
     let location = &settings.location;
     let http = Http::new(world)?;
     let bucket: Arc<dyn Bucket> = location.open(&http)?.into();
-    let mut timelines = manifest::all_timelines(&*bucket, location.name()).await?;
+    let (mut timelines, losses) = timelines_and_losses(world, &*bucket, location.name()).await?;
+    losses.iter().for_each(|loss| report(loss));
     let mut standings = recovery::standings(&*bucket, settings).await?;
     for Described { timeline, notes } in &mut timelines {
         notes.splice(..0, standings.remove(&timeline.name));
