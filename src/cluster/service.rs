@@ -118,6 +118,7 @@ impl ClusterService {
                 self.metrics.cluster.num_get_node_api_resp.increment();
                 let members = self.store.members().list();
                 let is_leader = self.store.is_leader();
+                let liable_for = self.store.archive().liable_for().unwrap_or_default();
                 let time_travel = self.store.time_travel();
                 let begins = time_travel.recent_past_begins().filter(|_| time_travel.has_recent_past());
                 Answer::Description(Description {
@@ -126,6 +127,8 @@ impl ClusterService {
                     is_member: !members.is_empty(),
                     is_stopping: false,
                     lacks_archive: false,
+                    liable_term: liable_for.term,
+                    liable_index: liable_for.index,
                     members: members.into_iter().filter(|_| is_leader).map(|member| member.id).collect(),
                     is_membership_unconfirmed: !is_leader || !self.store.members().is_committed(),
                     recovery: self.store.consistency().recovery_progress(),

@@ -224,6 +224,12 @@ pub struct Description {
     pub is_stopping: bool,
     #[prost(bool, tag = "11")]
     pub lacks_archive: bool,
+    /// If the node is the last leader, makes the log archive and isn't stopping: the last write that it has applied. It
+    /// uploads that at its own stop, even without a quorum. Otherwise 0, as from release 0.5.0.
+    #[prost(uint64, tag = "12")]
+    pub liable_term: u64,
+    #[prost(uint64, tag = "13")]
+    pub liable_index: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RecentPast {

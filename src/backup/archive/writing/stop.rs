@@ -1,8 +1,8 @@
 //! Keeps a stopping node until its writes are in the log archive, or another node answers for them.
 //!
 //! A write was applied by the leader that acknowledged it. That node leaves only when the archive has the write, or a
-//! running leader has applied it, to whom the same rule applies. So if all nodes stop without an error, in any order, the
-//! archive has everything.
+//! running leader has applied it, to whom the same rule applies. That may also be the last leader, after it has lost its
+//! quorum. So if all nodes stop without an error, in any order, the archive has everything.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -36,6 +36,8 @@ struct Facts {
     is_last_leader: bool,
     /// Whether another node has said that it leads, makes the archive, and isn't stopping.
     has_successor: bool,
+    /// Whether the last leader has said that it has applied them, makes the archive, and isn't stopping.
+    is_with_last_leader: bool,
     is_in_store: bool,
     /// Whether another node leads that makes no archive, and the object store was asked since.
     has_ended: bool,
@@ -54,6 +56,7 @@ enum Step {
 fn decide(facts: Facts) -> Step {
     match facts {
         Facts { has_successor: true, .. } | Facts { is_in_store: true, .. } => Step::Leave,
+        Facts { is_with_last_leader: true, .. } => Step::Leave,
         Facts { is_liable: false, follows_leader, is_voter, .. } if follows_leader || !is_voter => Step::Leave,
         Facts { has_ended: true, .. } => Step::GiveUp,
         Facts { follows_leader: true, .. } => Step::Wait,
@@ -71,6 +74,8 @@ struct Answers {
     leader_lacks_archive: AtomicBool,
     has_ended: AtomicBool,
     is_deserted: AtomicBool,
+    /// The last write that another node will upload at its own stop.
+    with_last_leader: Mutex<Option<EntryId>>,
     /// The end of this cluster's archive, or why it can't be read.
     stored: Mutex<Option<Result<EntryId, String>>>,
 }
@@ -84,6 +89,7 @@ impl Archiver {
         let inquiries = async {
             tokio::join!(
                 self.ask_for_successor(client, &answers),
+                self.ask_for_last_leader(client, &answers),
                 self.watch_store(&answers),
                 self.announce_stop(&answers)
             );
@@ -132,12 +138,14 @@ impl Archiver {
         while let Some(debt) = debt().await {
             answers.has_debt.store(true, Ordering::Relaxed);
             let stored = answers.stored.lock().clone();
+            let with_last_leader = *answers.with_last_leader.lock();
             let facts = Facts {
                 is_liable: archive.has_led() || !debt.is_certain && self.store.leadership().is_voter(),
                 is_voter: self.store.leadership().is_voter(),
                 follows_leader: self.store.leader().is_some_and(|leader| leader.id != self.store.id()),
                 is_last_leader: archive.is_last_leader(),
                 has_successor: answers.has_successor.load(Ordering::Relaxed),
+                is_with_last_leader: with_last_leader >= Some(debt.last),
                 is_in_store: matches!(stored, Some(Ok(end)) if end >= debt.last),
                 has_ended: answers.has_ended.load(Ordering::Relaxed),
                 is_deserted: answers.is_deserted.load(Ordering::Relaxed),
@@ -195,6 +203,24 @@ impl Archiver {
                     }
                     Some(leader) if !leader.is_stopping => return answers.has_successor.store(true, Ordering::Relaxed),
                     _ => sleep(ASK_INTERVAL).await,
+                }
+            }
+        };
+        join_all(self.other_voters().into_iter().map(ask)).await;
+    }
+
+    /// While the cluster has no leader, asks whether its last one is still running.
+    async fn ask_for_last_leader(&self, client: &Client, answers: &Answers) {
+        let ask = async |address: String| {
+            loop {
+                sleep(ASK_INTERVAL).await;
+                if self.store.leader().is_none()
+                    && !self.store.archive().is_last_leader()
+                    && let Ok(other) = client.describe(&address, ASK_TIMEOUT).await
+                    && other.liable_index > 0
+                {
+                    let mut known = answers.with_last_leader.lock();
+                    *known = Some(EntryId { term: other.liable_term, index: other.liable_index }).max(*known);
                 }
             }
         };
@@ -262,6 +288,8 @@ mod tests {
             (Facts { is_voter: false, ..last }, Step::Upload),
             (Facts { is_in_store: true, ..last }, Step::Leave),
             (orphan, Step::Wait),
+            (Facts { is_with_last_leader: true, ..orphan }, Step::Leave),
+            (Facts { is_with_last_leader: true, is_liable: true, ..orphan }, Step::Leave),
             (Facts { is_deserted: true, ..orphan }, Step::GiveUp),
             (Facts { is_deserted: true, is_in_store: true, ..orphan }, Step::Leave),
         ] {

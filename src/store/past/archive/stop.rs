@@ -122,6 +122,13 @@ impl Archive {
         self.has_led() && entry_id(self.core.raft.state().applied()).term == self.led_term()
     }
 
+    /// If this node is the last leader and keeps running, returns the last write that it would upload at its own stop.
+    pub fn liable_for(&self) -> Option<EntryId> {
+        // Read first, so that a stop that begins meanwhile has this write in its debt.
+        let last = self.last_change_id();
+        (self.is_last_leader() && self.is_wanted() && !self.is_stopping()).then_some(last)
+    }
+
     /// Lets the last leader upload whether or not it has a quorum. Raft stops, so that the other voters can elect a
     /// leader meanwhile. A sole voter is its own quorum, and goes on as it is.
     pub async fn finish_alone(&self) {
