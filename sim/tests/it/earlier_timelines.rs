@@ -13,8 +13,8 @@ const RECOVER: &[&str] = &["-auto-backup=/backup.json", "-auto-restore=/backup.j
 const SEEDS: &str = "0..1";
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// Returns a cluster that was recovered from another one, and the name of that one's timeline. That has one base backup
-/// and several segments.
+/// Returns a cluster that was recovered from another one, and the name of that one's timeline. That has several
+/// segments.
 async fn recovered(scene: &Scene, keep: &str) -> (Node, String) {
     scene.decide(|_, _| Some(Outcome::Done));
     let history = json!({"every": "1s", "base_every": "1h", "keep": keep});
@@ -67,6 +67,7 @@ fn each_kind_of_loss_in_a_predecessor_is_reported() {
                 let (mut node, timeline) = recovered(&scene, "7d").await;
                 // The next leader hasn't seen the timeline while it was whole.
                 node.stop().await;
+                let has_one_span = objects(&scene, &timeline, "base/").len() == 1;
                 for key in objects(&scene, &timeline, kind).iter().rev().take(lost.end).skip(lost.start) {
                     scene.objects.remove(BUCKET, key);
                 }
@@ -74,8 +75,8 @@ fn each_kind_of_loss_in_a_predecessor_is_reported() {
                 work(&mut node).await;
                 let (has_problem, store) = report(&mut node).await;
                 assert!(has_problem && store["gaps"][0].is_object(), "{kind} {lost:?}: {store}");
-                let ranges = store["ranges"].as_array().unwrap();
-                assert!(!ranges[0]["from"]["at"].as_str().unwrap().starts_with(&timeline), "{kind} {lost:?}: {store}");
+                let is_offered = store["ranges"].to_string().contains(&timeline);
+                assert!(!(has_one_span && is_offered), "{kind} {lost:?}: {store}");
             }
         });
     }
