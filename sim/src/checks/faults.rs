@@ -9,10 +9,16 @@ use std::time::Duration;
 pub enum Trouble {
     /// Its wall clock has jumped away from the true time.
     WrongClock,
-    /// Its disk has refused a write for lack of space.
+    /// Its disk is small, or is a [`Trouble::FilledDisk`], or has refused a write of the present process for lack of
+    /// space.
     FullDisk,
-    /// Its disk has failed an operation, or returns wrong bytes.
+    /// Another program has taken most of the free space on its disk.
+    FilledDisk,
+    /// Its disk has failed an operation of the present process, or has [`Trouble::WrongBytes`].
     BadDisk,
+    /// Its disk has silently corrupted a file. The node may copy such bytes, so this lasts until it has restarted with
+    /// another database.
+    WrongBytes,
 }
 
 #[derive(Clone, Debug)]
@@ -28,15 +34,13 @@ struct Fault {
 pub struct NodeFaults(Vec<Fault>);
 
 impl NodeFaults {
-    /// Records that the `node` has this `trouble` from `now` on.
-    pub fn begin(&mut self, trouble: Trouble, node: &str, now: Duration) {
-        self.0.push(Fault { trouble, node: node.into(), during: now..Duration::MAX });
-    }
-
-    /// Records that the `node` no longer has this `trouble`.
-    pub fn end(&mut self, trouble: Trouble, node: &str, now: Duration) {
-        for fault in self.0.iter_mut().filter(|fault| fault.trouble == trouble && fault.node == node) {
-            fault.during.end = fault.during.end.min(now);
+    /// Records whether the `node` `has` this `trouble` from `now` on.
+    pub fn set(&mut self, trouble: Trouble, node: &str, has: bool, now: Duration) {
+        let lasts = |fault: &Fault| fault.trouble == trouble && fault.during.end == Duration::MAX && fault.node == node;
+        match (self.0.iter().rposition(lasts), has) {
+            (None, true) => self.0.push(Fault { trouble, node: node.into(), during: now..Duration::MAX }),
+            (Some(at), false) => self.0[at].during.end = now,
+            _ => {}
         }
     }
 
@@ -46,5 +50,23 @@ impl NodeFaults {
             let Range { start, end } = fault.during;
             fault.trouble == trouble && fault.node == node && start <= interval.end && interval.start <= end
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fault_concerns_one_node_for_a_while() {
+        let at = Duration::from_secs;
+        let mut faults = NodeFaults::default();
+        for (second, has) in [(1, false), (2, true), (3, true), (4, false), (8, true)] {
+            faults.set(Trouble::FullDisk, "n1", has, at(second));
+        }
+        let had = |from, to| faults.had(Trouble::FullDisk, "n1", at(from)..at(to));
+        assert_eq!([had(0, 1), had(1, 2), had(4, 5), had(5, 7), had(99, 99)], [false, true, true, false, true]);
+        assert!(!faults.had(Trouble::FullDisk, "n2", at(0)..at(9)));
+        assert!(!faults.had(Trouble::BadDisk, "n1", at(0)..at(9)));
     }
 }

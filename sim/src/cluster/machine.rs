@@ -4,6 +4,7 @@ mod command_line;
 mod damage;
 mod observer;
 mod power;
+mod troubles;
 
 use std::io;
 use std::path::Path;
@@ -115,6 +116,7 @@ struct ProcessState {
     /// The last term in which the process has begun a transfer of leadership.
     given_up: u64,
     log: power::LogProgress,
+    corruptions: troubles::Corruptions,
 }
 
 impl Machine {
@@ -189,6 +191,7 @@ impl Machine {
         };
         self.shared.history().begin(&self.name);
         self.record_program();
+        self.record_troubles();
         let content = |name: &str| self.disk.content(&Path::new(DATA).join(name));
         let kept = takeover::check(&self.name, &self.state().inherited, content);
         self.shared.history().record_check(kept);
@@ -489,6 +492,7 @@ impl Machine {
             self.disk.wipe();
             self.disk.undisturbed(|| self.prepare_disk());
             state.inherited.clear();
+            state.corruptions.replace_database(self.disk.corruptions());
             // Like any node that joins, this one has an empty database until it has caught up.
             self.shared.history().hides_emptiness = false;
         }
@@ -498,6 +502,7 @@ impl Machine {
         state.lease = None;
         state.given_up = 0;
         state.log = Default::default();
+        state.corruptions.begin_process(self.disk.has_wrong_bytes());
         state.is_disturbed = self.disk.is_armed() || self.disk.is_limited();
         if self.disk.is_limited() {
             self.shared.history().reached.note(Event::RestartOnFullDisk);

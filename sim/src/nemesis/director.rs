@@ -228,7 +228,7 @@ fn on_machine(step: Step, sim: &mut turmoil::Sim<'_>, now: Duration, nemesis: &m
         Freeze(_) => machine.gate.close_after(0),
         Thaw(_) => drop(machine.gate.open()),
         Jump(_, hours) => {
-            machine.clock.jump(hours * 3_600_000);
+            machine.shift_clock(hours * 3_600_000);
             shared.history().reached.note(Event::ClockSetWrong);
         }
         Keep(_) => machine.disk.keep(),

@@ -81,6 +81,7 @@ impl MachineNemesis {
     /// Begins or ends a fault if one is due at `now`, and restarts the machine after it went down. New faults begin
     /// only if `is_active`. Called after each step of the simulation.
     pub fn step(&mut self, sim: &mut turmoil::Sim<'_>, now: Duration, is_active: bool) {
+        self.machine.record_troubles();
         if let FaultState::Down(until) = self.state {
             if now >= until {
                 if !is_active || (!self.is_scripted && self.random.chance(3, 4)) {
@@ -257,7 +258,7 @@ impl MachineNemesis {
                 // The clock jumps by hours, or sometimes by years.
                 let scale = self.random.one_of([1, 1, 1, 30_000]);
                 let jump_ms = (self.random.below(20_000_000) as i64 - 10_000_000) * scale;
-                self.machine.clock.jump(jump_ms);
+                self.machine.shift_clock(jump_ms);
                 self.shared.trace.line(format_args!("{} fault clock {jump_ms} ms", self.machine.name()));
                 return self.calm(now);
             }
@@ -307,6 +308,7 @@ impl MachineNemesis {
         }
         self.shared.trace.line(format_args!("{} fault goes down: {end:?}", self.machine.name()));
         self.went_down = Some(now);
+        self.machine.record_troubles();
         // Cut the power before the process is dropped, so that no destructor can write to the disk.
         self.machine.disk.cut();
         sim.crash(self.machine.name());

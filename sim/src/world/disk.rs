@@ -180,6 +180,16 @@ impl SimDisk {
         state.capacity != state.size
     }
 
+    /// Whether the disk has less than plenty of space, because of its size or of its capacity.
+    pub fn is_small(&self) -> bool {
+        self.state().capacity != CAPACITY
+    }
+
+    /// Whether an operation of the present process has met an armed failure.
+    pub fn has_failed(&self) -> bool {
+        self.state().has_failed
+    }
+
     /// Whether an operation of the present process failed for lack of space.
     pub fn was_full(&self) -> bool {
         self.state().was_full
@@ -331,7 +341,7 @@ impl SimDisk {
     pub fn copy(&self, other: &Self) {
         let image = other.state().image();
         self.state().replace(image);
-        self.state().has_rotted |= other.has_rotted();
+        self.state().corruptions += other.corruptions();
     }
 
     /// Flips one bit of a file on the medium. Returns false if the file has no such bit.

@@ -8,6 +8,7 @@ use rqlite::world::{Clock, Event, LeaseTerm, Look, Origin};
 use tokio::runtime::Handle;
 
 use super::{Machine, ProcessState};
+use crate::checks::faults::Trouble;
 use crate::checks::invariants::logs::Appended;
 use crate::checks::invariants::metadata::Metadata;
 use crate::checks::invariants::{fingerprints, format_versions, leases, members};
@@ -133,6 +134,8 @@ impl Observer for Machine {
 
     fn reached(&self, event: Event) {
         self.shared.trace.line(format_args!("{} reached {event}", self.name));
+        let is_damage = matches!(event, Event::DamageFound | Event::DatabaseAbandoned);
+        let has_wrong_bytes = is_damage && self.has_had(Trouble::WrongBytes, clock::elapsed());
         let mut history = self.shared.history();
         history.reached.note(event);
         let mut state = self.state();
@@ -141,6 +144,7 @@ impl Observer for Machine {
             Event::SnapshotBegun => state.snapshots_begun += 1,
             Event::SnapshotInstalled => {
                 state.is_corrupted = false;
+                state.corruptions.replace_database(self.disk.corruptions());
                 history.snapshots.push((self.name.clone(), state.applied));
                 if std::mem::take(&mut state.snapshots_begun) > 1 {
                     history.reached.note(Event::SnapshotInstalledAfterInterruption);
@@ -159,7 +163,7 @@ impl Observer for Machine {
             Event::AttestationFoundWrongData if !state.is_corrupted => {
                 history.record_violation(format!("attestation: {} gives up data that is right", self.name));
             }
-            Event::DamageFound | Event::DatabaseAbandoned if !self.disk.has_rotted() => {
+            _ if is_damage && !has_wrong_bytes => {
                 history.record_violation(format!("checksums: {} finds damage on a sound disk", self.name));
             }
             _ => {}

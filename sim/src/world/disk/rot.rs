@@ -40,7 +40,7 @@ impl DiskState {
         let rot = &mut self.inode(inode).rot;
         rot.put(written, elsewhere);
         rot.put(old, offset);
-        self.has_rotted = true;
+        self.corruptions += 1;
     }
 }
 
@@ -57,7 +57,7 @@ impl SimDisk {
             return false;
         }
         state.inode(inode).rot.put(&[byte[0] ^ 1 << (bit % 8)], bit / 8);
-        state.has_rotted = true;
+        state.corruptions += 1;
         true
     }
 
@@ -73,7 +73,17 @@ impl SimDisk {
 
     /// Whether a node may ever have seen wrong bytes on this disk.
     pub fn has_rotted(&self) -> bool {
-        self.state().has_rotted
+        self.corruptions() > 0
+    }
+
+    /// Number of flipped bits and misdirected writes so far.
+    pub fn corruptions(&self) -> u64 {
+        self.state().corruptions
+    }
+
+    /// Whether any file may have wrong bytes now.
+    pub fn has_wrong_bytes(&self) -> bool {
+        self.state().inodes.values().any(|inode| !inode.rot.is_empty())
     }
 
     /// Whether the node sees a wrong byte in the file at `path` now.

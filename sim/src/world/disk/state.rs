@@ -43,12 +43,14 @@ pub struct DiskState {
     pub harness_threads: Vec<ThreadId>,
     /// See [`super::SimDisk::was_full`].
     pub was_full: bool,
+    /// See [`super::SimDisk::has_failed`].
+    pub has_failed: bool,
     /// See [`super::SimDisk::keep`].
     pub kept: Option<Image>,
     /// See [`super::SimDisk::misdirect`].
     pub misdirection: Option<(String, u64)>,
-    /// See [`super::SimDisk::has_rotted`].
-    pub has_rotted: bool,
+    /// See [`super::SimDisk::corruptions`].
+    pub corruptions: u64,
 }
 
 /// A copy of a disk: its inodes, and the number of the next one.
@@ -139,6 +141,7 @@ impl DiskState {
             self.changes += 1;
             self.syncs += u64::from(operation == Operation::Sync);
         }
+        self.has_failed |= fired.is_some();
         match fired {
             None => Ok(()),
             Some(Error::Io) => Err(io::Error::from_raw_os_error(libc::EIO)),
@@ -157,6 +160,7 @@ impl DiskState {
         self.process += 1;
         self.powered = true;
         self.was_full = false;
+        self.has_failed = false;
         for inode in self.inodes.values_mut() {
             inode.open = 0;
             inode.locked = false;

@@ -19,6 +19,10 @@ impl Rot {
         self.0.retain(|at, _| !(start..end).contains(at));
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub fn put(&mut self, bytes: &[u8], offset: u64) {
         self.0.extend((offset..).zip(bytes.iter().copied()));
     }

@@ -306,7 +306,7 @@ impl Node {
 
     /// Puts this node's clock forward, or back.
     pub fn shift_clock(&self, ms: i64) {
-        self.machine.clock.jump(ms);
+        self.machine.shift_clock(ms);
     }
 
     /// Ends [`Node::slow_down`] for the jobs that haven't begun yet.
