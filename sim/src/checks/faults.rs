@@ -46,10 +46,15 @@ impl NodeFaults {
 
     /// Whether the `node` had this `trouble` at some time in the `interval`, including both of its ends.
     pub fn had(&self, trouble: Trouble, node: &str, interval: Range<Duration>) -> bool {
-        self.0.iter().any(|fault| {
-            let Range { start, end } = fault.during;
-            fault.trouble == trouble && fault.node == node && start <= interval.end && interval.start <= end
-        })
+        self.nodes_with(trouble, interval).any(|troubled| troubled == node)
+    }
+
+    /// Returns the node of each fault with this `trouble` that touches the `interval`.
+    pub fn nodes_with(&self, trouble: Trouble, interval: Range<Duration>) -> impl Iterator<Item = &str> {
+        let touches = move |fault: &&Fault| {
+            fault.trouble == trouble && fault.during.start <= interval.end && interval.start <= fault.during.end
+        };
+        self.0.iter().filter(touches).map(|fault| fault.node.as_str())
     }
 }
 

@@ -75,8 +75,6 @@ pub struct History {
     pub booted: BTreeMap<Index, String>,
     /// The name of each node that has installed a snapshot, and the index of that snapshot.
     pub snapshots: Vec<(String, Index)>,
-    /// The nodes whose disks have had a fault.
-    pub disturbed: BTreeSet<String>,
     /// The states that a restore in progress has gone through. They are checked only if the restore succeeds.
     pub restored_so_far: Vec<(Index, DatabaseState)>,
     /// When the entry at each index was first applied: as time since the start of the run, and as wall time if the
@@ -140,7 +138,7 @@ impl History {
     /// Records the result of each statement of the operation.
     pub fn answer(&mut self, id: OpId, answer: Answer) {
         self.operation(id).answer = Some(answer);
-        self.record_check(invariants::overwrite::check_served(self.awaits_data));
+        self.check("overwrite: no answer before the data", invariants::overwrite::check_served(self.awaits_data));
     }
 
     /// Records the answer to the undo `id`. The answer has an index only if the undo has written something.
@@ -162,6 +160,12 @@ impl History {
         }
     }
 
+    /// Counts that the `check` was made, and records its result as [`History::record_check`] does.
+    pub fn check<T>(&mut self, check: &'static str, result: Result<T, String>) -> Option<T> {
+        self.reached.tally(check, false);
+        self.record_check(result)
+    }
+
     /// Records something that the model has to confirm at the end.
     pub fn claim(&mut self, claim: Claim) {
         self.reached.note(Event::ModelClaim);
@@ -172,7 +176,8 @@ impl History {
     pub fn acknowledge(&mut self, id: OpId, index: Option<Index>) {
         self.operation(id).outcome = Outcome::Acknowledged;
         let applied = self.operations.index_of.get(&id).copied();
-        if let Some(index) = self.record_check(invariants::acknowledged::check(id, index, applied)) {
+        let result = invariants::acknowledged::check(id, index, applied);
+        if let Some(index) = self.check("acknowledged: the write is applied", result) {
             self.baseline = self.baseline.max(index);
         }
     }
@@ -180,7 +185,8 @@ impl History {
     /// Records that the operation was refused: it did not take effect, and never will.
     pub fn refuse(&mut self, id: OpId) {
         self.operation(id).outcome = Outcome::Refused;
-        self.record_check(invariants::refused::check(id, self.operations.index_of.get(&id).copied()));
+        let result = invariants::refused::check(id, self.operations.index_of.get(&id).copied());
+        self.check("refused: the write isn't applied", result);
     }
 
     /// Records that the operation was refused before it could reach a log. Unlike [`History::refuse`], this also checks
@@ -188,7 +194,7 @@ impl History {
     pub fn deny(&mut self, id: OpId) {
         self.refuse(id);
         let result = self.proposals.deny(id);
-        self.record_check(result);
+        self.check("proposals: a denied write is in no entry", result);
     }
 
     fn operation(&mut self, id: OpId) -> &mut Operation {
@@ -222,7 +228,8 @@ impl History {
     /// Records the state after `node` applied the entry at `index`. `new` lists the operations that appear in the
     /// database for the first time.
     pub fn apply(&mut self, node: &str, index: Index, new: &[OpId], state: DatabaseState) {
-        self.record_check(invariants::replay::check(index, self.operations.states.get(&index).copied(), state));
+        let result = invariants::replay::check(index, self.operations.states.get(&index).copied(), state);
+        self.check("replay: an index has one state", result);
         self.apply_operations(node, index, new, state.mark, Some(state.content));
         self.operations.states.insert(index, state);
     }
@@ -231,7 +238,7 @@ impl History {
     /// `None` if the node's database was corrupted on purpose.
     pub fn apply_operations(&mut self, node: &str, index: Index, new: &[OpId], mark: Mark, content: Option<Content>) {
         if !self.operations.marks.contains_key(&index) && self.inherited_at != Some(index) {
-            self.record_check(invariants::once::check(index, new, mark, &self.operations));
+            self.check("once: each write is applied once", invariants::once::check(index, new, mark, &self.operations));
         }
         self.operations.marks.insert(index, mark);
         self.reached.add(Event::QueuedWriteSharedEntry, new.len().saturating_sub(1) as u64);
@@ -275,14 +282,14 @@ impl History {
     /// Records the replicated metadata that `node` has at `index`.
     pub fn record_metadata(&mut self, node: &str, index: Index, metadata: Metadata) {
         let result = metadata::check(node, index, metadata, &mut self.metadata);
-        self.record_check(result);
+        self.check("metadata: the nodes agree", result);
     }
 
     /// Records that `node` leads in `term` from `now` on.
     pub fn lead(&mut self, term: u64, node: &str, now: Duration) {
         let former = self.leader().filter(|former| *former != node).map(String::from);
         let result = invariants::elections::check(term, node, &mut self.leaders);
-        self.record_check(result.and_then(|()| self.members.check_election(node)));
+        self.check("elections: a term has one leader", result.and_then(|()| self.members.check_election(node)));
         self.reached.note(Event::TermWithLeader);
         if let Some(former) = former {
             self.reached.note(Event::LeaderChanged);
@@ -298,7 +305,7 @@ impl History {
     /// Checks that `node` may have a read lease in `term` now.
     pub fn lease(&mut self, node: &str, term: u64) {
         let indexes = (self.members.of(node).applied, self.operations.last_index(self.baseline));
-        self.record_check(invariants::leases::check(node, term, indexes, &self.leaders));
+        self.check("leases: the holder is up to date", invariants::leases::check(node, term, indexes, &self.leaders));
     }
 
     /// The leader of the newest term.
@@ -313,7 +320,7 @@ impl History {
         self.members.of(node).has_entries = true;
         let result = invariants::logs::check(node, entry, &mut self.entries);
         let result = result.and_then(|()| self.proposals.append((entry.index, entry.term), command));
-        self.record_check(result);
+        self.check("logs: the entries match", result);
     }
 
     /// The newest term of which `node` has an entry in its log.
@@ -326,7 +333,10 @@ impl History {
     pub fn redirect(&mut self, location: &str, term: u64) -> Option<String> {
         self.reached.note(Event::WriteRedirected);
         self.reached.note(Event::ForwardingChecked);
-        self.record_check(invariants::forwarding::check_redirect(location, term, &self.leaders))
+        self.check(
+            "forwarding: a redirect names a leader",
+            invariants::forwarding::check_redirect(location, term, &self.leaders),
+        )
     }
 
     /// Records that a new process of `node` starts. The new process may have an older state than the previous one has
@@ -360,6 +370,13 @@ impl History {
         self.local_baselines.get(node).copied().unwrap_or_default()
     }
 
+    /// Counts a check of what `node` has said about its own data. Returns whether the check is to be made, which is so
+    /// unless the node has restarted since it had this number of `starts`.
+    pub fn is_same_process(&mut self, node: &str, starts: u64) -> bool {
+        let has_restarted = self.starts(node) != starts;
+        self.reached.tally("reads: a process doesn't go back", has_restarted)
+    }
+
     /// Records that a read of `node`'s own data saw `mark`. `baseline` is [`History::local_baseline`] from when the
     /// read began.
     pub fn read_local(&mut self, node: &str, baseline: Index, mark: Mark) {
@@ -374,14 +391,14 @@ impl History {
     pub fn catch_up(&mut self, node: &str, baseline: Index) {
         let applied = self.members.of(node).applied;
         let seen = self.operations.last_index(baseline);
-        self.record_check(invariants::reads::check_in_sync(node, applied, seen));
+        self.check("reads: a node is in sync if it says so", invariants::reads::check_in_sync(node, applied, seen));
         let known = self.local_baselines.entry(node.into()).or_default();
         *known = baseline.max(*known);
     }
 
     fn check_read(&mut self, level: &str, baseline: Index, mark: Mark) -> Option<Index> {
         self.reached.note(Event::Read);
-        self.record_check(invariants::reads::check(level, baseline, mark, &self.operations))
+        self.check("reads: none goes back", invariants::reads::check(level, baseline, mark, &self.operations))
     }
 
     /// Records a backup that has this content and claims to be at `index`.
@@ -394,7 +411,8 @@ impl History {
         self.reached.note(Event::BackupIsolationChecked);
         form.events().into_iter().for_each(|event| self.reached.note(event));
         let state = self.operations.state_at(index);
-        self.record_check(invariants::isolation::check(baseline.unwrap_or(0), index, form, content, state));
+        let result = invariants::isolation::check(baseline.unwrap_or(0), index, form, content, state);
+        self.check("isolation: a backup is the state at its index", result);
         if baseline.is_some() {
             // A leader that is deposed while its backup waits for a load may get ahead of its successor. The writes in
             // between are committed, but not acknowledged, so no read has to see them yet.

@@ -36,14 +36,16 @@ pub async fn run(mut client: Client, mut random: Random, log: NodeLogs, shared: 
             // Only check real answers of `/readyz`. A node also answers 503 if it has too many connections.
             if health.text().starts_with("[+]") {
                 let is_logged = before.is_unready || log.of(&node).reasons > before.reasons;
-                shared.history().record_check(readiness::check_unready(&node, &health.text(), is_logged));
+                let result = readiness::check_unready(&node, &health.text(), is_logged);
+                shared.history().check("readiness: an unready node says why", result);
                 shared.history().reached.note(Event::NotReadyWithReason);
             }
             continue;
         }
         let Ok(read) = client.get("/db/query?q=SELECT%201", CALL_TIMEOUT).await else { continue };
         // "Too busy" doesn't count as a refusal, because slow clients can occupy all readers of a healthy node.
-        if !read.text().contains("values") && !read.text().contains("too busy") {
+        let is_due = shared.history().reached.tally("readiness: a ready node serves", read.text().contains("too busy"));
+        if is_due && !read.text().contains("values") {
             // After a 503, the client has moved on to the next node, whose refusals must not be added to this one's.
             client.switch_to_machine(&node);
             let since = *refusing_since.insert(since.unwrap_or_else(Instant::now));

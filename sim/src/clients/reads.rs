@@ -155,10 +155,10 @@ async fn read_fresh(client: &mut Client, random: &mut Random, shared: &Shared) -
             let heard = shared.network.heard(&node);
             let began = began + body_delay;
             let result = reads::check_fresh(&node, history.has_led_since(&node, began), freshness, began, heard);
-            history.record_check(result);
+            history.check("reads: the freshness holds", result);
             if answer.is_forwarded {
                 history.read("none", baselines.cluster, mark);
-            } else if history.starts(&node) == baselines.starts {
+            } else if history.is_same_process(&node, baselines.starts) {
                 history.read_local(&node, baselines.node, mark);
             }
             true
@@ -180,7 +180,7 @@ pub async fn read_in_sync(client: &mut Client, shared: &Shared) -> bool {
     if !result.is_ok_and(|answer| answer.status == 200) {
         return false;
     }
-    if shared.history().starts(&node) == baselines.starts {
+    if shared.history().is_same_process(&node, baselines.starts) {
         shared.history().catch_up(&node, baselines.cluster);
     }
     read_at(client, "none", Duration::from_secs(1), shared).await
@@ -218,7 +218,7 @@ async fn read_as(client: &mut Client, level: &str, query: &str, options: CallOpt
             }
             if !is_local {
                 history.read(level, baselines.cluster, mark);
-            } else if history.starts(&node) == baselines.starts {
+            } else if history.is_same_process(&node, baselines.starts) {
                 history.read_local(&node, baselines.node, mark);
             }
             true

@@ -284,7 +284,8 @@ async fn execute_with(
     {
         let mut history = shared.history();
         let has_proposed = history.proposers(index).any(|proposer| *proposer == node);
-        history.record_check(forwarding::check(&node, has_proposed, answer.is_forwarded, path.contains("&redirect")));
+        let checked = forwarding::check(&node, has_proposed, answer.is_forwarded, path.contains("&redirect"));
+        history.check("forwarding: only the leader runs a write", checked);
         history.reached.add(Event::ForwardingChecked, answer.is_forwarded.into());
     }
     record_reply(id, transaction, result, timeout, shared)

@@ -88,7 +88,7 @@ impl Endpoint {
                 history.reached.note(Event::ChangeDelivered);
                 let applied = history.operations().applied();
                 let result = history.deliveries.add(&envelope, applied);
-                history.record_check(result);
+                history.check("changes: they arrive in order", result);
             }
             _ => {
                 *response.status_mut() = StatusCode::from_u16(refusal).expect("the list has only valid statuses");

@@ -2,6 +2,7 @@
 
 mod command_line;
 mod damage;
+mod ending;
 mod observer;
 mod power;
 mod troubles;
@@ -13,6 +14,7 @@ use std::time::Duration;
 
 use generator::rqlite::Files;
 use parking_lot::{Mutex, MutexGuard};
+use rqlite::node::Error;
 use rqlite::raft::applied::Applied;
 use rqlite::world::disk::replace_small;
 use rqlite::world::host::{Facts, Host};
@@ -22,7 +24,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::archive;
-use super::shared::{Phase, Shared};
+use super::shared::Shared;
 use crate::checks::invariants::{stops, takeover};
 use crate::driver::Driver;
 use crate::plan::options::Options;
@@ -69,9 +71,12 @@ struct ProcessState {
     /// Whether nobody starts the node again, and what its last process has ended with.
     stays_down: bool,
     exit: Option<Result<(), String>>,
-    /// Whether disk faults have been injected since the process began, or were still active when it began. Only then
-    /// may the node stop by itself.
+    /// Whether that error says that the log archive may lack writes.
+    leaves_writes_behind: bool,
+    /// See [`Machine::disturb`].
     is_disturbed: bool,
+    /// Whether the process has ended with an error that a fault explains.
+    is_end_excused: bool,
     /// Asks the process to stop.
     stop: Option<watch::Sender<bool>>,
     /// What has been in the way since then.
@@ -194,7 +199,7 @@ impl Machine {
         self.record_troubles();
         let content = |name: &str| self.disk.content(&Path::new(DATA).join(name));
         let kept = takeover::check(&self.name, &self.state().inherited, content);
-        self.shared.history().record_check(kept);
+        self.shared.history().check("takeover: rqlite's files stay intact", kept);
 
         let seed = Random::new(self.options.seed).fork(&self.name).fork(&format!("process {process}"));
         let trace = self.shared.trace.clone();
@@ -213,23 +218,16 @@ impl Machine {
         let announce = move |address: &str| announced.line(format_args!("{address} ready"));
         let run = rqlite::node::run(world, config, stopped, Box::new(announce));
         let result = scope(seed.fork("tasks").next(), run_gated(self.gate.clone(), run)).await;
-        // Silent corruption may end a process only with a request for a restart, unless the node never had a database
-        // that could be repaired.
-        let is_due_to_rot = match result {
-            Err(rqlite::node::Error::Restart(_)) => self.disk.has_rotted(),
-            Err(rqlite::node::Error::Store(_)) => self.has_damaged_first_database(),
-            _ => false,
-        };
-        self.state().is_disturbed |= is_due_to_rot;
         // A process that has ended must not write any more.
         self.disk.cut();
         if result.is_ok() && self.name.starts_with('r') && self.options.has_flag("-raft-cluster-remove-shutdown") {
             let mut history = self.shared.history();
             let left = history.members.check_left(&self.name);
-            history.record_check(left);
+            history.check("members: a node that says so has left", left);
         }
         let exit = result.as_ref().copied().map_err(ToString::to_string);
         self.state().exit = Some(exit.clone());
+        self.state().leaves_writes_behind = matches!(result, Err(Error::Unarchived(_)));
         if self.state().stays_down {
             self.shared.trace.line(format_args!("{} stop for good: {exit:?}", self.name));
             // The process's remaining tasks must not answer any more. The disk serves the checks that follow.
@@ -237,60 +235,8 @@ impl Machine {
             self.disk.kill();
             return std::future::pending().await;
         }
-        self.end(match result {
-            Err(rqlite::node::Error::Canceled(_)) => Ok(()),
-            // The node was asked to stop, and reports that it couldn't leave the cluster, for example because it found
-            // no leader. That counts as a normal stop.
-            Err(rqlite::node::Error::Leave(_)) => Ok(()),
-            Err(rqlite::node::Error::Unarchived(reason)) if self.stop_faults().explain(&reason) => {
-                self.shared.trace.line(format_args!("{} stop is hindered: {reason}", self.name));
-                Ok(())
-            }
-            result => result.map_err(|error| error.to_string()),
-        });
+        self.end(result);
         std::future::pending().await
-    }
-
-    /// Records that the process ended with `result`, and checks that it had a reason.
-    fn end(&self, result: Result<(), String>) {
-        let mut state = self.state();
-        state.has_ended = true;
-        let was_asked = state.stop.take().is_some_and(|stop| *stop.borrow());
-        let reason = match result {
-            Ok(()) if was_asked => {
-                self.shared.trace.line(format_args!("{} stop as asked", self.name));
-                return;
-            }
-            Ok(()) => String::new(),
-            Err(reason) => reason,
-        };
-        self.shared.trace.line(format_args!("{} stop {reason}", self.name));
-        let has_faulty_store = self.options.storage.as_ref().is_some_and(|it| it.refused > 0 || it.unanswered > 0);
-        let is_store_failing = has_faulty_store && self.shared.phase() < Phase::Healed;
-        let mut history = self.shared.history();
-        if let Some(copied) = &state.copied {
-            // The process's remaining tasks would still answer other nodes. Normally the next restart ends them, but
-            // nobody restarts the spare machine, so they are paused instead.
-            self.gate.close_after(0);
-            history.reached.note(Event::NodeCopyRefused);
-            history.record_check(stops::check_copy(copied, &self.shared.raft_addr(copied), &reason));
-        } else if std::mem::take(&mut state.is_recovering_alone) {
-            history.reached.note(Event::RecoveryRefused);
-            history.record_check(stops::check_refused_recovery(&reason));
-            // The operator does what the message says, and removes the file.
-            let directory = Path::new(DATA).join("raft");
-            let remove =
-                || self.disk.remove(&directory.join("peers.json")).and_then(|()| self.disk.sync_dir(&directory));
-            history.record_check(self.disk.undisturbed(remove).map_err(|error| format!("stops: peers.json: {error}")));
-        } else {
-            state.was_full |= self.disk.was_full();
-            history.reached.note(Event::Stop);
-            let is_disturbed = state.is_disturbed || history.disturbed.iter().any(|node| stops::blames(&reason, node));
-            let awaits_member = history.members.of(self.name()).is_to_recover && stops::finds_member_left_out(&reason);
-            let lacks_store = is_store_failing && stops::gives_up_download(&reason, clock::elapsed() - state.began);
-            let has_cause = is_disturbed || state.is_left_behind || awaits_member || lacks_store;
-            history.record_check(stops::check(&reason, has_cause));
-        }
     }
 
     /// Whether the run plays a scenario.
@@ -383,6 +329,11 @@ impl Machine {
         self.state().exit.clone()
     }
 
+    /// Whether the last process has ended with the error that the log archive may lack writes.
+    pub fn leaves_writes_behind(&self) -> bool {
+        self.state().leaves_writes_behind
+    }
+
     /// Whether the last process was asked to stop, and no other has begun since.
     pub fn is_stopping(&self) -> bool {
         self.state().stop.as_ref().is_some_and(|stop| *stop.borrow())
@@ -393,10 +344,6 @@ impl Machine {
         let so_far = &mut self.state().stop_faults;
         so_far.of_successor |= now.of_successor;
         so_far.of_upload |= now.of_upload;
-    }
-
-    fn stop_faults(&self) -> stops::StopFaults {
-        if self.shared.phase() < Phase::Healed { self.state().stop_faults } else { stops::StopFaults::default() }
     }
 
     /// Restarts the process with the current peer addresses if its peers moved before it could join them, for the first
@@ -472,11 +419,9 @@ impl Machine {
         self.state().has_ended
     }
 
-    /// Records that a fault was injected after which the node may stop by itself. A node that stops without such a
-    /// fault fails the run (`sim/src/checks/invariants/stops.rs`).
+    /// Lets the present process stop by itself. This is for a script, which gives the node reasons that no fault shows.
     pub fn disturb(&self) {
         self.state().is_disturbed = true;
-        self.shared.history().disturbed.insert(self.name.clone());
     }
 
     /// Prepares the machine for a new process.
@@ -503,7 +448,10 @@ impl Machine {
         state.given_up = 0;
         state.log = Default::default();
         state.corruptions.begin_process(self.disk.has_wrong_bytes());
-        state.is_disturbed = self.disk.is_armed() || self.disk.is_limited();
+        state.is_disturbed = false;
+        state.leaves_writes_behind = false;
+        let is_end_excused = std::mem::take(&mut state.is_end_excused);
+        self.shared.history().reached.tally("stops: a process doesn't end by itself", is_end_excused);
         if self.disk.is_limited() {
             self.shared.history().reached.note(Event::RestartOnFullDisk);
         }

@@ -130,7 +130,9 @@ pub async fn work(mut random: Random, machines: Vec<Machine>, gap_ms: (u64, u64)
 /// Writes a `peers.json` for all nodes that have any data of the cluster, even if they were removed before. The other
 /// nodes join the recovered cluster as new ones.
 pub fn give_peers<'a>(machines: impl Iterator<Item = &'a Machine>, shared: &Shared) {
-    let survivors: Vec<&Machine> = machines.filter(|machine| machine.has_data()).collect();
+    let (survivors, empty): (Vec<&Machine>, Vec<&Machine>) = machines.partition(|machine| machine.has_data());
+    let survives = |id: &String| survivors.iter().any(|machine| machine.name() == id);
+    let leaves_some_out = !empty.is_empty() || !shared.history().members.committed().iter().all(survives);
     let peer = |machine: &&Machine| {
         let id = machine.name();
         let is_voter = machine.name().starts_with('n');
@@ -139,6 +141,9 @@ pub fn give_peers<'a>(machines: impl Iterator<Item = &'a Machine>, shared: &Shar
     let peers: Value = survivors.iter().map(peer).collect();
     for machine in &survivors {
         machine.give_peers(&peers.to_string());
-        shared.history().members.of(machine.name()).is_to_recover = true;
+        let mut history = shared.history();
+        let member = history.members.of(machine.name());
+        member.is_to_recover = true;
+        member.recovers_without_some = leaves_some_out;
     }
 }

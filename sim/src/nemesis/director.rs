@@ -215,12 +215,8 @@ fn on_machine(step: Step, sim: &mut turmoil::Sim<'_>, now: Duration, nemesis: &m
         Stop(_) => machine.ask_to_stop(),
         Arm(_, path, error) => {
             machine.disk.arm(Failure { counted: Counted::Changes, path: path.into(), after: 0, error });
-            machine.disturb();
         }
-        Fill(_, left) => {
-            machine.disk.set_capacity(Some(machine.disk.used() + left));
-            machine.disturb();
-        }
+        Fill(_, left) => machine.disk.set_capacity(Some(machine.disk.used() + left)),
         Empty(_) => machine.disk.set_capacity(None),
         SlowDisk(_, ms) => machine.disk.set_slowness(Duration::from_millis(ms)),
         SlowLane(_, lane, ms) => machine.disk.slow_down(lane, Duration::from_millis(ms)),

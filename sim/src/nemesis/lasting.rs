@@ -79,10 +79,7 @@ impl LastingFault {
                 machine.disk.set_sync_time(FOR_EVER);
                 machine.disk.slow_down("writer", FOR_EVER);
             }
-            Self::FullDisk => {
-                machine.disk.set_capacity(Some(machine.disk.used() + 20_000_000));
-                machine.disturb();
-            }
+            Self::FullDisk => machine.disk.set_capacity(Some(machine.disk.used() + 20_000_000)),
         }
     }
 

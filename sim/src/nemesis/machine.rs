@@ -71,7 +71,6 @@ impl MachineNemesis {
         nemesis.calm(crate::world::clock::elapsed());
         if let Some(failure) = &options.only_failure {
             nemesis.machine.disk.arm(failure.clone());
-            nemesis.machine.disturb();
             // This fault never ends, so the failure stays armed for the whole run.
             nemesis.state = FaultState::Disturbed(Fault::ChangeError, Duration::MAX);
         }
@@ -103,7 +102,6 @@ impl MachineNemesis {
                 } else if is_active && !self.is_scripted && self.random.chance(1, 4) {
                     // Let the power fail again soon, usually in the middle of the node's crash recovery.
                     self.arm_at("", Counted::Changes, 40, Error::PowerCut);
-                    self.machine.disturb();
                     self.state = FaultState::Disturbed(Fault::PowerLossMidway, now + Duration::from_secs(1));
                 }
                 sim.bounce(self.machine.name());
@@ -270,9 +268,6 @@ impl MachineNemesis {
                 return self.calm(now);
             }
             Fault::MisdirectedWrite => self.machine.misdirect(self.random.below(300)),
-        }
-        if !matches!(fault, Fault::SlowDisk | Fault::Stop | Fault::Freeze | Fault::MisdirectedWrite) {
-            self.machine.disturb();
         }
         self.state = FaultState::Disturbed(fault, now + window);
     }

@@ -22,6 +22,8 @@ pub struct Member {
     pub has_entries: bool,
     /// Whether the node has been given a `peers.json`, and hasn't opened its database since.
     pub is_to_recover: bool,
+    /// Whether that file leaves out a member.
+    pub recovers_without_some: bool,
     /// The highest format version that any process of the node has known.
     pub format_version: u32,
 }

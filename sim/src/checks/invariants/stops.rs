@@ -5,12 +5,11 @@
 
 use std::time::Duration;
 
-use rqlite::backup::auto_restore::DOWNLOAD_FAILED;
+use rqlite::node::Error;
+use rqlite::store::{self, recovery};
 
 /// The default of the setting `timeout`, and the lowest value that a run has.
 const RESTORE_TIMEOUT: Duration = Duration::from_secs(30);
-
-const LEFT_OUT: &str = "leaves it out, so there could be two clusters";
 
 /// What was in the way at some moment between a node's signal and its end.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,34 +30,43 @@ impl StopFaults {
     }
 }
 
-/// Checks a node that stopped or failed to start, and reported `reason`. `is_disturbed` says whether disk faults were
-/// injected since its process began.
-pub fn check(reason: &str, is_disturbed: bool) -> Result<(), String> {
-    ensure!(!reason.trim().is_empty(), "stops: the node stopped and gave no reason");
-    ensure!(is_disturbed, "stops: the node stopped although its disk didn't fail: {reason}");
-    Ok(())
+/// The faults that a process has met between its start and its end.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Causes {
+    pub lifetime: Duration,
+    /// Its disk has failed one of its operations, or has refused one because another program had filled it.
+    pub failed_operation: bool,
+    /// Another program has filled its disk.
+    pub filled_disk: bool,
+    /// Its disk has returned wrong bytes.
+    pub wrong_bytes: bool,
+    /// These bytes are in the empty database of the node's first start, which can't be repaired.
+    pub damaged_first_database: bool,
+    /// The disk of any node was filled or bad.
+    pub disk_of_any_node: bool,
+    pub failing_store: bool,
+    /// The process was to recover with a `peers.json` that leaves out a member.
+    pub member_left_out: bool,
 }
 
-/// Whether `reason` says that a leader stopped because the disk of `node` couldn't store the backup that the cluster
-/// starts from. A failed automatic restore stops the leader, and the next leader tries again.
-pub fn blames(reason: &str, node: &str) -> bool {
-    reason.starts_with("failed to auto-restore") && reason.contains(&format!("node {node}: cannot stage the load"))
-}
-
-/// Whether a process that has run for `lifetime` has given up the download of its backup, and has tried long enough.
-/// That is allowed only while the object store fails. The next process tries again.
-///
-/// Source: `docs/reference/backup-settings.md`, `timeout`.
-pub fn gives_up_download(reason: &str, lifetime: Duration) -> bool {
-    reason.starts_with(DOWNLOAD_FAILED) && lifetime >= RESTORE_TIMEOUT
-}
-
-/// Whether a node has refused its `peers.json` because a member that the file leaves out is running. The operator leaves
-/// out members without data, and starts them too. If the network loses the answer of one, nobody knows that it is empty.
-///
-/// Source: `docs/guide/clusters.md#recover-a-cluster`.
-pub fn finds_member_left_out(reason: &str) -> bool {
-    reason.contains(LEFT_OUT)
+impl Causes {
+    /// Whether the process may end with this `error`.
+    pub fn explain(self, error: &Error) -> bool {
+        self.failed_operation
+            || match error {
+                // A node looks at the free space before it opens, takes over or receives a database.
+                Error::DiskFull(_) | Error::DataDir(_) | Error::Clustering(_) => self.filled_disk,
+                // The operator leaves out members without data, and starts them too. If the network loses the answer
+                // of one, nobody knows that it is empty. Source: `docs/guide/clusters.md#recover-a-cluster`.
+                Error::Store(store::Error::Recovery(recovery::Error::Refused(_))) => self.member_left_out,
+                Error::Store(_) => self.filled_disk || self.damaged_first_database,
+                Error::Restart(_) => self.wrong_bytes,
+                // A leader stops if any node can't store the backup that the cluster starts from, or if it has tried
+                // the download for long enough. Source: `docs/reference/backup-settings.md`, `timeout`.
+                Error::Restore(_) => self.disk_of_any_node || self.failing_store && self.lifetime >= RESTORE_TIMEOUT,
+                _ => false,
+            }
+    }
 }
 
 /// Checks that a copy of the node `original` stopped because its id is in use at `address`, where the original runs,
@@ -76,8 +84,12 @@ pub fn check_refused_recovery(reason: &str) -> Result<(), String> {
     // The node gives the second reason if only some of the others answer, for example while one restarts for an
     // upgrade. It gives the third if it has only just joined again, and the fourth if it still waits for the database
     // of a takeover.
-    let refusals =
-        ["the other nodes of the cluster are running", LEFT_OUT, "hasn't caught up", "so it has no data to recover"];
+    let refusals = [
+        "the other nodes of the cluster are running",
+        "leaves it out, so there could be two clusters",
+        "hasn't caught up",
+        "so it has no data to recover",
+    ];
     ensure!(
         refusals.iter().any(|refusal| reason.contains(refusal)),
         "stops: a recovery next to a running cluster was not refused: {reason}"
@@ -90,10 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_stop_without_a_reason_or_a_fault_is_found() {
-        assert!(check(" ", true).is_err());
-        assert!(check("sync of the log failed", false).is_err());
-        assert!(check("sync of the log failed", true).is_ok());
+    fn a_refusal_for_another_reason_is_found() {
         assert!(check_copy("n1", "n2:4002", "clustering failure: node id n1 is in use at n2:4002").is_ok());
         assert!(check_copy("n1", "n1:4002", "node id n1 is in use at x1:4002").is_err());
         assert!(check_refused_recovery("the other nodes of the cluster are running (n2, n3)").is_ok());
@@ -115,17 +124,17 @@ mod tests {
     }
 
     #[test]
-    fn a_download_may_be_given_up_only_after_its_timeout() {
-        let reason = format!("{DOWNLOAD_FAILED}409 Conflict");
-        assert!(gives_up_download(&reason, RESTORE_TIMEOUT));
-        assert!(!gives_up_download(&reason, RESTORE_TIMEOUT / 2));
-        assert!(!gives_up_download("sync of the log failed", RESTORE_TIMEOUT));
-    }
-
-    #[test]
-    fn only_a_restore_may_fail_because_of_another_nodes_disk() {
-        let why = "node n3: cannot stage the load: No space left on device";
-        let restore = format!("failed to auto-restore from the store: {why}");
-        assert!(blames(&restore, "n3") && !blames(&restore, "n2") && !blames(why, "n3"));
+    fn a_fault_explains_only_the_stops_that_it_can_cause() {
+        let errors = [Error::Fatal, Error::DiskFull, Error::Restart, Error::Restore].map(|kind| kind("why".into()));
+        let explained = |causes: Causes| errors.each_ref().map(|error| causes.explain(error));
+        let none = Causes::default();
+        assert_eq!(explained(none), [false; 4]);
+        assert_eq!(explained(Causes { failed_operation: true, ..none }), [true; 4]);
+        assert_eq!(explained(Causes { filled_disk: true, ..none }), [false, true, false, false]);
+        assert_eq!(explained(Causes { wrong_bytes: true, ..none }), [false, false, true, false]);
+        assert_eq!(explained(Causes { disk_of_any_node: true, ..none }), [false, false, false, true]);
+        let download = |lifetime| explained(Causes { failing_store: true, lifetime, ..none });
+        assert_eq!(download(RESTORE_TIMEOUT), [false, false, false, true]);
+        assert_eq!(download(RESTORE_TIMEOUT / 2), [false; 4]);
     }
 }

@@ -81,6 +81,7 @@ impl Observer for Machine {
             let mark = ops::mark(connection)?;
             let new = ops::newest(connection, mark, |op| history.is_new(op))?;
             if is_corrupted {
+                history.reached.tally("replay: an index has one state", true);
                 history.apply_operations(&self.name, index, &new, mark, None);
                 return Ok(None);
             }
@@ -113,17 +114,19 @@ impl Observer for Machine {
             let has_changed = metadata.last_change.is_some_and(|id| id.index == index);
             // Check only entries that this node has applied itself. A database that it has received from another node
             // may have been computed by another SQLite.
-            if entry.origin == Origin::Applied && index > state.recomputes_until {
-                history.record_check(fingerprints::check(has_changed, state.is_upgraded, &metadata.fingerprint));
+            if entry.origin == Origin::Applied {
+                let result = fingerprints::check(has_changed, state.is_upgraded, &metadata.fingerprint);
+                history.judge("fingerprints: only the required SQLite writes", index <= state.recomputes_until, result);
             }
-            history.record_check(format_versions::check(self.known_format_version(&state), metadata.format_version));
+            let result = format_versions::check(self.known_format_version(&state), metadata.format_version);
+            history.check("format versions: the node knows the entry's", result);
             state.applied = index;
             if std::mem::take(&mut state.was_full) {
                 history.reached.note(Event::AppliedAgainAfterFullDisk);
             }
         }
         let result = history.members.check(metadata);
-        history.record_check(result);
+        history.check("members: they are ready for a change", result);
     }
 
     fn restored(&self, entry: &Look<'_>) {
@@ -158,7 +161,7 @@ impl Observer for Machine {
             Event::MemberTakenForDead => {
                 let reap = self.options.reap_timeout();
                 let led = clock::elapsed() - state.elected.0;
-                history.record_check(members::check_reaping(&self.name, led, reap));
+                history.check("members: reaping waits", members::check_reaping(&self.name, led, reap));
             }
             Event::AttestationFoundWrongData if !state.is_corrupted => {
                 history.record_violation(format!("attestation: {} gives up data that is right", self.name));

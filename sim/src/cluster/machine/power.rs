@@ -90,5 +90,6 @@ fn check_state(disk: &SimDisk, checkpoint: &mut Option<Index>, history: &History
 
 fn record(node: &str, result: Result<(), String>, history: &mut History) {
     history.reached.note(Event::PowerFailureForeseen);
-    history.record_check(result.map_err(|why| format!("durability: {node}: {why}")));
+    let result = result.map_err(|why| format!("durability: {node}: {why}"));
+    history.check("durability: a power failure would lose nothing", result);
 }

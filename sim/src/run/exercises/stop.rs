@@ -44,8 +44,9 @@ impl Exercises<'_> {
         self.note(Event::ClusterStopped);
 
         // A node may also have failed to join its cluster, or to leave it.
-        let mut errors = order.iter().filter_map(|machine| machine.exit()?.err());
-        match errors.find(|error| error.contains("log archive")) {
+        let error = order.iter().find(|machine| machine.leaves_writes_behind()).and_then(|it| it.exit()?.err());
+        self.shared.history().reached.tally("stops: a stopped cluster has archived all", hangs && error.is_some());
+        match error {
             Some(_) if hangs => Ok(()),
             Some(error) => Err(format!("stops: although the store works, a node ends with: {error}")),
             None => {
