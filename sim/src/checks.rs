@@ -4,4 +4,5 @@
 pub mod faults;
 pub mod history;
 pub mod invariants;
+pub mod liveness;
 pub mod operations;

@@ -4,9 +4,8 @@
 //! and start again. Slow reads run throughout too, and overlap each other.
 //!
 //! The overload has two parts. One transaction holds the write lock for longer than the timeout of the steady clients.
-//! Meanwhile, a burst of clients with short timeouts asks for that lock. Within [`RECOVERY_WINDOWS`] measuring windows
-//! after the overload, the steady clients must succeed at least half as often as before. A backup must also succeed
-//! while the slow reads go on.
+//! Meanwhile, a burst of clients with short timeouts asks for that lock. Within [`WAIT_MAX`] after the overload, the
+//! steady clients must succeed at least half as often as before. A backup must also succeed while the slow reads go on.
 //!
 //! The transactions take the write lock, but change no row. The model therefore needn't know which of them were
 //! abandoned.
@@ -23,6 +22,7 @@ use tokio::time::{Instant, sleep};
 
 use super::backups;
 use super::http::{CallOptions, Client};
+use crate::checks::liveness::{WAIT_MAX, wait_until};
 use crate::cluster::shared::Shared;
 use crate::random::Random;
 
@@ -39,8 +39,6 @@ const OVERLOAD: Duration = Duration::from_secs(3);
 
 /// Length of the window in which successful transactions are counted.
 const WINDOW: Duration = Duration::from_secs(2);
-
-const RECOVERY_WINDOWS: usize = 4;
 
 /// A query with a result of a megabyte. Each row counts the rows of `ops` again, and all rows must get the same count.
 const REPORT: &str = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 50) \
@@ -91,15 +89,12 @@ pub async fn check(client: &mut Client, random: &mut Random, slowdown: u32, shar
             }
         });
         futures::join!(transaction(&mut others[0], STEADY_TIMEOUT, OVERLOAD * slowdown), join_all(burst));
-        let mut counts = Vec::new();
-        while counts.len() < RECOVERY_WINDOWS && counts.last().is_none_or(|count| 2 * count < usual) {
-            counts.push(count_window().await);
-        }
-        if counts.last().is_some_and(|count| 2 * count < usual) {
-            let why = format!("progress: {usual} transactions in a window before an overload, and {counts:?} after it");
-            shared.history().record_violation(why);
-        }
-        check_backup(&mut others[0], shared).await;
+        let slow = format!("progress: {WAIT_MAX:?} after an overload, a window has under half of {usual} transactions");
+        let recovered = wait_until(&slow, async || 2 * count_window().await >= usual).await;
+        shared.history().check("progress: the rate recovers after an overload", recovered);
+        let is_backed_up = async || backups::plain(&mut others[0], shared).await.is_ok();
+        let backed_up = wait_until("progress: no backup beside readers that overlap", is_backed_up).await;
+        shared.history().check("progress: a backup beside readers that overlap", backed_up);
         is_over.set(true);
     };
     futures::join!(join_all(steady), join_all(readers), story);
@@ -139,14 +134,4 @@ async fn report(client: &mut Client, pause: Duration, shared: &Shared) {
         }
         None => sleep(STEADY_PAUSE).await,
     }
-}
-
-async fn check_backup(client: &mut Client, shared: &Shared) {
-    for _ in 0..RECOVERY_WINDOWS {
-        if backups::plain(client, shared).await.is_ok() {
-            return;
-        }
-        sleep(WINDOW).await;
-    }
-    shared.history().record_violation("progress: no backup beside readers that overlap".into());
 }

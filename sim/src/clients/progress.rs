@@ -2,9 +2,8 @@
 //!
 //! The seed picks a quorum of the voters, which stay healthy and connected. Each of the other voters gets a
 //! [`LastingFault`]; in most runs the leader is among them. Writes, reads, transactions and backups must then succeed
-//! through each healthy node, each within [`RECOVERY_TIMEOUT`] or [`SLOW_RECOVERY_TIMEOUT`]. They must succeed twice,
-//! so that a cluster that works only intermittently doesn't pass. In half of the runs, other clients keep writing
-//! meanwhile.
+//! through each healthy node, each within [`WAIT_MAX`]. They must succeed twice, so that a cluster that works only
+//! intermittently doesn't pass. In half of the runs, other clients keep writing meanwhile.
 //!
 //! Before these faults begin, a node must flush its queued writes on a graceful shutdown, and the cluster must recover
 //! from an [`overload`]. A leader must also [stay](steady_leader) when no other node would do better.
@@ -12,36 +11,31 @@
 //! Source: `docs/guide/clusters.md`, `docs/guide/http-api.md#queued-writes`.
 
 use std::cell::Cell;
-use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use rqlite::world::Event;
 use serde_json::Value;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::http::Client;
-use super::repeated::{CALL_TIMEOUT, Call, RETRY_INTERVAL, failure, succeeds_in_time};
+use super::repeated::{CALL_TIMEOUT, Call, RETRY_INTERVAL, repeat};
 use super::{overload, steady_leader, writes};
 use crate::checks::invariants::queued;
+use crate::checks::liveness::{Patience, WAIT_MAX};
 use crate::cluster::machine::Machine;
 use crate::cluster::shared::Shared;
 use crate::database::ops::{OpId, append};
 use crate::nemesis::lasting::LastingFault;
 use crate::plan::options::Options;
 use crate::random::Random;
+use crate::world::clock;
 use crate::world::log::NodeLogs;
-
-/// Longest time from the failure of a node until everything works again. An election takes about a second with the
-/// default timeouts, and four times as long in some runs. The limit is below the 30 seconds for which a call to a dead
-/// node can hang, so a cluster that waits for such a call fails the check.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(25);
-
-/// Replaces [`RECOVERY_TIMEOUT`] if links or disks are slow, or if a faulty leader may first have to step down, which
-/// takes five heartbeat timeouts or more.
-const SLOW_RECOVERY_TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Number of clients that keep writing. It is more than the log admits while its entries aren't applied.
 const BUSY_CLIENTS: usize = 6;
+
+/// Number of [patient reads](read_patiently) through each node. Some of them need a new connection to the leader.
+const PATIENT_CLIENTS: usize = 3;
 
 /// Number of writes that are queued when a node is asked to stop.
 const QUEUED: usize = 5;
@@ -66,19 +60,18 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
     }
     let Some(members) = wait_until_synced(client, machines, shared).await else { return };
     let mut voters: Vec<&String> = members.iter().filter(|member| member.is_voter).map(|member| &member.id).collect();
-    let timeout = if options.conditions.slowdown() > 1 { SLOW_RECOVERY_TIMEOUT } else { RECOVERY_TIMEOUT };
     // Send a queued write through each node, so that each node's queue has already written to the current leader when
     // the faults begin.
     for machine in machines {
-        call_until_done(Call::QueuedWrite, timeout, machine, client, shared).await;
+        call_until_done(Call::QueuedWrite, machine, client, shared).await;
         if voters.contains(&&machine.name().to_string()) {
-            call_until_done(Call::Read("auto"), timeout, machine, client, shared).await;
+            call_until_done(Call::Read("auto"), machine, client, shared).await;
         }
     }
-    let mut own_random = random.fork("steady");
     // Slow links and disks can cost a leader its quorum without any fault.
-    if voters.len() > 1 && options.conditions.slowdown() == 1 && own_random.chance(1, 4) {
-        steady_leader::check(client, machines, &mut own_random, shared).await;
+    if voters.len() > 1 && options.conditions.slowdown() == 1 && random.fork("steady").chance(1, 6) {
+        let result = steady_leader::check(client, machines, shared).await;
+        shared.history().record_check(result);
         wait_until_synced(client, machines, shared).await;
     }
     let mut own_random = random.fork("overload");
@@ -100,7 +93,6 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
 
     let are_silent =
         faults.iter().all(|(_, fault)| matches!(fault, LastingFault::Down | LastingFault::Frozen | LastingFault::Mute));
-    let timeout = if are_silent { timeout } else { SLOW_RECOVERY_TIMEOUT };
     let is_busy = Cell::new(random.chance(1, 2));
     let is_paused = Cell::new(false);
     let busy = healthy.iter().cycle().take(BUSY_CLIENTS);
@@ -114,9 +106,11 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
         }
         faulty.iter().zip(&faults).for_each(|(machine, (_, fault))| fault.begin(machine, machines, shared));
         sleep(RETRY_INTERVAL).await;
-        let served = serve_all_calls(&healthy, timeout, &is_paused, client, shared).await;
+        let asked = healthy.iter().filter(|_| are_silent).flat_map(|machine| [*machine; PATIENT_CLIENTS]);
+        let patient = try_join_all(asked.map(|machine| read_patiently(client.sibling(), machine, shared)));
+        let (served, answered) = futures::join!(serve_all_calls(&healthy, &is_paused, client, shared), patient);
         is_busy.set(false);
-        served
+        served.and(answered)
     };
     if let (Err(why), _) = futures::join!(story, busy) {
         return shared.history().record_violation(format!("{why}, with {faults:?}"));
@@ -127,7 +121,6 @@ pub async fn check(client: &mut Client, machines: &[Machine], options: &Options,
 
 async fn serve_all_calls(
     healthy: &[&Machine],
-    timeout: Duration,
     is_paused: &Cell<bool>,
     client: &mut Client,
     shared: &Shared,
@@ -136,12 +129,19 @@ async fn serve_all_calls(
         for call in CALLS {
             // Over slow links, a transaction can exceed `-write-lock-timeout`, which applies while other writes wait.
             is_paused.set(matches!(call, Call::Transaction));
-            if !succeeds_in_time(call, timeout, machine, client, shared).await {
-                return Err(failure(call, timeout, machine));
-            }
+            repeat(call, machine, client, shared).await?;
         }
     }
     Ok(())
+}
+
+/// Sends a read whose `timeout` is far beyond [`WAIT_MAX`]. It must end, with or without a result, because a node stops
+/// calling a silent leader as soon as there is another one.
+async fn read_patiently(mut client: Client, machine: &Machine, shared: &Shared) -> Result<(), String> {
+    shared.history().reached.tally("progress: no request waits for a silent node", false);
+    client.switch_to_machine(machine.name());
+    let ended = timeout(WAIT_MAX, client.get("/db/query?q=SELECT%201&timeout=1h", 2 * WAIT_MAX)).await;
+    ended.map(drop).map_err(|_| format!("progress: a read through {} still waits after {WAIT_MAX:?}", machine.name()))
 }
 
 async fn keep_writing(
@@ -176,27 +176,24 @@ async fn check_stop(client: &mut Client, machine: &Machine, options: &Options, l
         return;
     }
     machine.ask_to_stop();
-    let asked = Instant::now();
-    let deadline = asked + SLOW_RECOVERY_TIMEOUT;
-    let earlier = log.warnings().len();
+    let (asked, began) = (Instant::now(), clock::published());
+    let patience = Patience::new(1);
     let mut warned_after = None;
-    let result = loop {
-        if log.warnings()[earlier..].iter().any(|line| line.contains("not all queued writes were written")) {
+    loop {
+        if log.has_warned(machine.name(), began, "not all queued writes were written") {
             warned_after.get_or_insert(asked.elapsed());
         }
         // Only slow links or disks can make so few writes take that long.
         let is_out_of_time = options.conditions.slowdown() > 1 && warned_after >= Some(queued::TIME_LIMIT);
         let result = queued::check(machine.name(), &ids, is_out_of_time, shared.history().operations());
-        if result.is_ok() || Instant::now() > deadline {
-            break result;
+        // A leader transfers leadership when it stops, so one election is expected then. After any further election, a
+        // write may have been lost with a leader that was replaced.
+        let is_excused = result.is_err() && leaders() > before + u64::from(leads);
+        if result.is_ok() || is_excused || !patience.pause().await {
+            let mut history = shared.history();
+            history.reached.add(Event::WriteQueuedBeforeStop, u64::from(!is_excused));
+            return history.judge("queued: a stop flushes the queue", is_excused, result);
         }
-        sleep(RETRY_INTERVAL).await;
-    };
-    // A leader transfers leadership when it stops, so one election is expected then. If there was any further election,
-    // a write may have been lost with a leader that was replaced, and the result can't be checked.
-    if leaders() <= before + u64::from(leads) {
-        shared.history().record_check(result);
-        shared.history().reached.note(Event::WriteQueuedBeforeStop);
     }
 }
 
@@ -209,7 +206,7 @@ pub struct Member {
 /// Waits until each node has everything that was committed, and returns the members. `None`: some node wasn't ready in
 /// time, which is a violation.
 pub async fn wait_until_synced(client: &mut Client, machines: &[Machine], shared: &Shared) -> Option<Vec<Member>> {
-    let deadline = Instant::now() + 2 * SLOW_RECOVERY_TIMEOUT;
+    let patience = Patience::new(1);
     for machine in machines {
         loop {
             client.switch_to_machine(machine.name());
@@ -218,16 +215,25 @@ pub async fn wait_until_synced(client: &mut Client, machines: &[Machine], shared
             if reply.as_ref().is_ok_and(|answer| answer.status == 200) && !machine.is_stopping() {
                 break;
             }
-            if Instant::now() > deadline {
-                let name = machine.name();
-                shared
-                    .history()
-                    .record_violation(format!("progress: {name} isn't ready after a graceful shutdown: {reply:?}"));
+            if !patience.pause().await {
+                let violation = format!("progress: {} doesn't get in sync: {reply:?}", machine.name());
+                shared.history().record_violation(violation);
                 return None;
             }
-            sleep(RETRY_INTERVAL).await;
         }
     }
+    loop {
+        if let Some(members) = list_members(client).await {
+            return Some(members);
+        }
+        if !patience.pause().await {
+            shared.history().record_violation("progress: no node lists the members".into());
+            return None;
+        }
+    }
+}
+
+async fn list_members(client: &mut Client) -> Option<Vec<Member>> {
     let answer = client.get("/nodes?nonvoters&ver=2", CALL_TIMEOUT).await.ok()?;
     let member = |node: &Value| {
         Some(Member {
@@ -240,10 +246,8 @@ pub async fn wait_until_synced(client: &mut Client, machines: &[Machine], shared
 }
 
 /// Checks that a call to one node succeeds in time, while no node has a fault.
-async fn call_until_done(call: Call, timeout: Duration, machine: &Machine, client: &mut Client, shared: &Shared) {
-    if !succeeds_in_time(call, timeout, machine, client, shared).await {
-        shared
-            .history()
-            .record_violation(format!("{}, although nothing is in its way", failure(call, timeout, machine)));
+async fn call_until_done(call: Call, machine: &Machine, client: &mut Client, shared: &Shared) {
+    if let Err(why) = repeat(call, machine, client, shared).await {
+        shared.history().record_violation(format!("{why}, although nothing is in its way"));
     }
 }

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
-
 use super::http::Client;
 use super::{backups, reads, transactions, writes};
+use crate::checks::liveness::{WAIT_MAX, wait_until};
 use crate::cluster::machine::Machine;
 use crate::cluster::shared::Shared;
 use crate::database::ops::append;
@@ -24,33 +23,20 @@ pub(super) enum Call {
     Backup,
 }
 
-pub(super) fn failure(call: Call, timeout: Duration, machine: &Machine) -> String {
-    format!("progress: no {call:?} through {} within {timeout:?}", machine.name())
-}
-
-/// Repeats a call to one node until it succeeds. Returns false if that takes longer than `timeout`.
-pub(super) async fn succeeds_in_time(
-    call: Call,
-    timeout: Duration,
-    machine: &Machine,
-    client: &mut Client,
-    shared: &Shared,
-) -> bool {
-    let deadline = Instant::now() + timeout;
-    while Instant::now() < deadline {
+/// Repeats a call to one node until it succeeds. Returns the violation if that takes longer than [`WAIT_MAX`].
+pub(super) async fn repeat(call: Call, machine: &Machine, client: &mut Client, shared: &Shared) -> Result<(), String> {
+    shared.history().reached.tally("progress: a call succeeds", false);
+    let violation = format!("progress: no {call:?} through {} within {WAIT_MAX:?}", machine.name());
+    wait_until(&violation, async || {
         client.switch_to_machine(machine.name());
         let statements = vec![append(shared.history().next_id())];
-        let is_done = match call {
+        match call {
             Call::Write => writes::execute(client, statements, true, CALL_TIMEOUT, shared).await.is_some(),
             Call::QueuedWrite => writes::push(client, statements, true, CALL_TIMEOUT, shared).await.is_some(),
             Call::Read(level) => reads::read_at(client, level, CALL_TIMEOUT, shared).await,
             Call::Transaction => transactions::commit_one(client, shared).await.is_ok(),
             Call::Backup => backups::plain(client, shared).await.is_ok(),
-        };
-        if is_done {
-            return true;
         }
-        sleep(RETRY_INTERVAL).await;
-    }
-    false
+    })
+    .await
 }

@@ -14,8 +14,8 @@ mod store;
 use std::time::Duration;
 
 use rqlite::world::Event;
-use tokio::time::{Instant, sleep};
 
+pub(super) use crate::checks::liveness::{WAIT_MAX, wait_until};
 use crate::checks::operations::Index;
 use crate::clients::http::Client;
 use crate::clients::{progress, writes};
@@ -28,9 +28,6 @@ use crate::random::Random;
 use crate::world::log::NodeLogs;
 
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// Longest wait for something that the cluster has to do by itself.
-pub(super) const WAIT_MAX: Duration = Duration::from_secs(90);
 
 /// The result of an exercise. The error is the violation.
 pub(super) type Checked<T = ()> = Result<T, String>;
@@ -128,16 +125,4 @@ impl<'a> Exercises<'a> {
         wait_until(&violation, async || self.try_write(machine).await).await?;
         Ok(self.shared.history().baseline())
     }
-}
-
-/// Waits until `is_done`, or returns the `violation` after [`WAIT_MAX`].
-pub(super) async fn wait_until(violation: &str, mut is_done: impl AsyncFnMut() -> bool) -> Checked {
-    let deadline = Instant::now() + WAIT_MAX;
-    while !is_done().await {
-        if Instant::now() > deadline {
-            return Err(violation.into());
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
 }

@@ -2,12 +2,14 @@
 
 use std::fmt::Debug;
 use std::sync::Arc;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tracing::field::Field;
 use tracing::span::{Attributes, Id, Record};
 use tracing::{Event, Level, Metadata, Subscriber};
 
+use super::clock;
 use super::trace::Trace;
 
 /// What the log of one machine says.
@@ -17,6 +19,15 @@ pub struct Said {
     pub is_unready: bool,
     /// Number of lines so far that gave a reason for not being ready.
     pub reasons: u64,
+}
+
+/// A warning or an error in the log of a machine.
+#[derive(Clone, Debug)]
+pub struct Warning {
+    pub machine: String,
+    /// In the time since the start of the run.
+    pub at: Duration,
+    pub text: String,
 }
 
 /// Receives the lines of all machines. Clones share them.
@@ -29,8 +40,7 @@ struct Machines {
     /// Position in `all` of the machine that runs now. It is known because turmoil enters a span with the machine's
     /// name.
     running: usize,
-    /// Warnings and errors, each with its machine.
-    warnings: Vec<String>,
+    warnings: Vec<Warning>,
 }
 
 impl NodeLogs {
@@ -39,8 +49,14 @@ impl NodeLogs {
         Self(Arc::default(), trace)
     }
 
-    pub fn warnings(&self) -> Vec<String> {
+    pub fn warnings(&self) -> Vec<Warning> {
         self.0.lock().warnings.clone()
+    }
+
+    /// Whether the `machine` has logged a warning with this `phrase` at some time `since` then.
+    pub fn has_warned(&self, machine: &str, since: Duration, phrase: &str) -> bool {
+        let is_wanted = |it: &Warning| it.at >= since && it.machine == machine && it.text.contains(phrase);
+        self.0.lock().warnings.iter().any(is_wanted)
     }
 
     pub fn of(&self, machine: &str) -> Said {
@@ -74,9 +90,9 @@ impl Subscriber for NodeLogs {
         event.record(&mut |_: &Field, line: &dyn Debug| {
             let line = format!("{line:?}");
             if *event.metadata().level() <= Level::WARN {
-                let warning = format!("{name} warns: {}", line.replace('\n', " "));
-                self.1.line(format_args!("{warning}"));
-                warnings.push(warning);
+                let text = line.replace('\n', " ");
+                self.1.line(format_args!("{name} warns: {text}"));
+                warnings.push(Warning { machine: name.clone(), at: clock::published(), text });
             }
             if line.starts_with("not ready") {
                 *said = Said { is_unready: true, reasons: said.reasons + 1 };

@@ -6,7 +6,7 @@
 /// Phrases with which nodes warn of corrupt objects in the object store.
 const DAMAGE: [&str; 2] = ["is damaged", "can't be decrypted"];
 
-/// The faults of a run that justify a warning.
+/// The faults that justify a warning.
 #[derive(Clone, Copy, Default)]
 pub struct Causes<'a> {
     /// The simulation has removed or corrupted objects in the object store.
@@ -15,7 +15,7 @@ pub struct Causes<'a> {
     pub has_lag: bool,
     /// The objects about which the object store has given a stale answer. A new object is missing in such an answer.
     pub stale: &'a [String],
-    /// A node's disk has silently corrupted a file.
+    /// The disk of the node that warns has silently corrupted a file before.
     pub has_rotted: bool,
 }
 

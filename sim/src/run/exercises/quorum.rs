@@ -16,6 +16,7 @@ use crate::cluster::machine::Machine;
 use crate::database::backup_form::Form;
 use crate::database::ops::{OpId, append};
 use crate::random::Random;
+use crate::world::clock;
 
 /// Number of overlapping reads at each consistency level.
 const READS: usize = 6;
@@ -43,7 +44,8 @@ impl Exercises<'_> {
             let began = Instant::now();
             let is_answered = reads::read_at(&mut self.client_of(leader), level, CALL_TIMEOUT, self.shared).await;
             // Another leader would have other distances.
-            if !is_answered || self.count(Event::TermWithLeader) > terms {
+            let is_excused = !is_answered || self.count(Event::TermWithLeader) > terms;
+            if !self.shared.history().reached.tally("reads: a quorum confirms each", is_excused) {
                 return Ok(());
             }
             self.note(Event::QuorumReadsTimed);
@@ -73,14 +75,17 @@ impl Exercises<'_> {
         self.read_own_data(node).await?;
         let queued = self.queue_without_leader(node).await?;
 
-        let earlier = self.log.warnings().len();
+        let released = clock::published();
         others().for_each(|other| turmoil::release(name, other));
         // The leader may change while the batch is on its way. The node then reports that the outcome is unknown.
-        let is_unknown = || self.log.warnings()[earlier..].iter().any(|line| line.contains("writes may be lost"));
+        let is_unknown = || self.log.has_warned(name, released, "writes may be lost");
         let is_applied = || self.shared.history().operations().index_of.contains_key(&queued);
         self.note(Event::NodeCutOff);
         let violation = format!("queued: {name} has dropped write {queued}, which had to wait for a leader");
-        wait_until(&violation, async || is_applied() || is_unknown()).await
+        wait_until(&violation, async || is_applied() || is_unknown()).await?;
+        let is_excused = !is_applied();
+        self.shared.history().reached.tally("queued: a write waits for a leader", is_excused);
+        Ok(())
     }
 
     async fn read_own_data(&self, node: &Machine) -> Checked {
