@@ -12,6 +12,7 @@ use super::exercises::Exercises;
 use super::final_checks;
 use super::phases::Phases;
 use super::standby::Standby;
+use crate::checks::faults::Trouble;
 use crate::checks::invariants::{model, warnings};
 use crate::checks::operations::Index;
 use crate::clients::http::{Client, HTTP_PORT};
@@ -26,7 +27,7 @@ use crate::nemesis::Nemesis;
 use crate::plan::options::{Options, Origin};
 use crate::random::Random;
 use crate::reached::Reached;
-use crate::world::log::NodeLogs;
+use crate::world::log::{NodeLogs, Warning};
 use crate::world::trace::Trace;
 
 /// Each cluster of a run numbers its operations from a different multiple of this, so that the numbers are unique in
@@ -146,10 +147,16 @@ impl Clusters {
         let has_lost = self.store.as_ref().is_some_and(|store| !store.lost().is_empty());
         if self.all.borrow()[0].options.scenario.is_none() {
             let has_lag = self.all.borrow()[0].options.storage.as_ref().is_some_and(|storage| storage.lag_ms > 0);
-            let has_rotted = self.all.borrow().iter().flat_map(|it| &it.machines).any(|it| it.disk.has_rotted());
             let stale = self.store.as_ref().map(|store| store.stale()).unwrap_or_default();
-            let causes = warnings::Causes { has_lost, has_lag, stale: &stale, has_rotted };
-            self.log.warnings().iter().try_for_each(|warning| warnings::check(warning, causes))?;
+            let mut all: Vec<Shared> = self.all.borrow().iter().map(|it| it.shared.clone()).collect();
+            all.extend(self.standby.borrow().iter().map(|it| it.shared.clone()));
+            for Warning { machine, at, text } in self.log.warnings() {
+                let before = || std::time::Duration::ZERO..at;
+                let has_rotted = all.iter().any(|it| it.history().faults.had(Trouble::WrongBytes, &machine, before()));
+                all[0].history().reached.tally("warnings: none is a false alarm", false);
+                let causes = warnings::Causes { has_lost, has_lag, stale: &stale, has_rotted };
+                warnings::check(&text, causes).map_err(|why| format!("{why} ({machine}, at {at:?})"))?;
+            }
         }
         if let Some(Standby { shared, .. }) = self.standby.borrow().as_deref() {
             shared.history().violation().map_or(Ok(()), Err)?;
