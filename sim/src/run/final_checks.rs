@@ -11,6 +11,7 @@ use rqlite::backup::time_travel::COPIES_MAX;
 use rqlite::world::Event;
 
 use crate::checks::invariants;
+use crate::checks::liveness::{Patience, wait_until};
 use crate::clients::http::{Answer, CallOptions, Client, Disconnect};
 use crate::clients::loads::disconnect_during_load;
 use crate::clients::reads::{LEVELS, read_at};
@@ -68,7 +69,6 @@ pub async fn check_everything(
             machines.iter().filter(|machine| machine.name().starts_with('r')).for_each(Machine::ask_to_stop);
         }
         machines.iter().for_each(Machine::correct_addresses);
-        wait_for_the_end_of_an_upgrade(&mut client, shared).await;
         for machine in machines.iter().filter(|machine| machine.disk.has_rotted()) {
             check_damage_is_repaired(&mut client, machine, shared).await;
         }
@@ -77,6 +77,7 @@ pub async fn check_everything(
             check_archive_catches_up(&mut client, store, shared).await;
         }
         if !machines[0].is_scripted() {
+            check_convergence(&mut client, &names, shared).await;
             progress::check(&mut client, machines, options, log, shared).await;
         }
         shared.enter(Phase::Checking);
@@ -94,17 +95,10 @@ pub async fn check_everything(
     let ready = clock::elapsed();
     let fsync_time = measure_fsyncs(machines);
     for level in LEVELS {
-        let mut answered = false;
-        for _ in 0..TRIES {
-            answered = read_at(&mut client, level, Duration::from_secs(10), shared).await;
-            if answered {
-                break;
-            }
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
-        if !answered {
-            shared.history().record_violation(format!("stops: no answer to a {level} read of a healed node"));
-        }
+        let violation = format!("stops: no answer to a {level} read of a healed node");
+        let is_answered = async || read_at(&mut client, level, Duration::from_secs(10), shared).await;
+        let answered = wait_until(&violation, is_answered).await;
+        shared.history().check("stops: a healed node answers", answered);
     }
     check_convergence(&mut client, &names, shared).await;
     if let Some(store) = store {
@@ -152,7 +146,8 @@ pub async fn check_everything(
 /// changes arrived before them.
 async fn check_changes_arrive(client: &mut Client, shared: &Shared) {
     let mut written = None;
-    for _ in 0..4 * TRIES {
+    let patience = Patience::new(client.slowdown());
+    loop {
         if written.is_none() {
             let op = shared.history().next_id();
             writes::execute(client, vec![append(op)], true, Duration::from_secs(5), shared).await;
@@ -161,32 +156,20 @@ async fn check_changes_arrive(client: &mut Client, shared: &Shared) {
         if written.is_some_and(|index| shared.history().deliveries.last() >= index) {
             return;
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        if !patience.pause().await {
+            break;
+        }
     }
     shared.history().record_violation(format!("changes: those of the last write, at {written:?}, never arrive"));
 }
 
 /// Checks the final content of the database, by means of a backup.
 async fn check_last_backup(client: &mut Client, shared: &Shared) {
-    let mut last = None;
-    for _ in 0..TRIES {
-        let Err(reply) = backups::plain(client, shared).await else { return };
-        last = Some(reply);
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
-    shared.history().record_violation(format!("stops: no backup of a healed node: {last:?}"));
-}
-
-/// Waits until an upgrade is complete, so that the timeouts of the other checks don't include this time.
-///
-/// If no node has the SQLite that is needed to apply the log, the leader first waits for the members that it hasn't
-/// heard from. A member that has lost its data never answers, so this wait can last until its timeout.
-///
-/// Source: `docs/design/format-versions.md#when-nobody-has-the-old-sqlite`.
-async fn wait_for_the_end_of_an_upgrade(client: &mut Client, shared: &Shared) {
-    if shared.history().reached.count(Event::SqliteUpgradeEntriesPassedOver) > 0 {
-        let is_done = |answer: &Answer| (answer.status == 200).then_some(());
-        let _ = ask_until(client, 0, (Method::GET, STRONG_READ, ""), SHORT_TIMEOUT, is_done).await;
+    let patience = Patience::new(client.slowdown());
+    while let Err(last) = backups::plain(client, shared).await {
+        if !patience.pause().await {
+            return shared.history().record_violation(format!("stops: no backup of a healed node: {last:?}"));
+        }
     }
 }
 
@@ -195,7 +178,9 @@ async fn wait_for_the_end_of_an_upgrade(client: &mut Client, shared: &Shared) {
 /// Source: `docs/guide/troubleshooting.md#the-database-file-is-damaged`.
 async fn check_damage_is_repaired(client: &mut Client, machine: &Machine, shared: &Shared) {
     let was_damaged = machine.has_damaged_page();
-    for _ in 0..3 * TRIES {
+    shared.history().reached.tally("repair: damage ends by itself", false);
+    let patience = Patience::new(client.slowdown());
+    loop {
         client.switch_to_machine(machine.name());
         let is_ready = client.get("/readyz", SHORT_TIMEOUT).await.is_ok_and(|answer| answer.status == 200);
         if is_ready && !machine.has_damaged_page() {
@@ -203,7 +188,9 @@ async fn check_damage_is_repaired(client: &mut Client, machine: &Machine, shared
             // Wrong bytes in other files are noticed only when they are read. That would disturb the later checks.
             return machine.disk.end_rot();
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        if !patience.pause().await {
+            break;
+        }
     }
     let state = if machine.has_damaged_page() { "has a damaged page" } else { "isn't ready" };
     shared.history().record_violation(format!("repair: {} still {state} after all faults ended", machine.name()));
@@ -229,7 +216,7 @@ async fn check_nothing_hangs(client: &mut Client, names: &[String], shared: &Sha
             let timeout = Duration::from_secs(if path == "/db/backup" { 15 } else { 5 });
             let done = ask_until(client, at, (method, path, body), timeout, is_good).await;
             let hangs = done.map_err(|last| format!("stops: {path} of {name} hangs after all faults ended: {last}"));
-            shared.history().record_check(hangs);
+            shared.history().check("stops: a healed node answers", hangs);
         }
     }
 }
@@ -254,11 +241,8 @@ async fn check_archive_catches_up(client: &mut Client, store: &Store, shared: &S
     shared.history().record_violation(format!("archive: it stands still after all faults ended: {archive}"));
 }
 
-/// Asks the node at position `at` until `wanted` accepts its answer. After too many tries, returns the last answer as
+/// Asks the node at position `at` until `wanted` accepts its answer. When the time is over, returns the last answer as
 /// the error.
-///
-/// Under slow conditions, a request that hangs gets a longer timeout. A node that refuses at once, because it is still
-/// catching up, must get more time too, so the number of tries grows by the same factor.
 async fn ask_until<T>(
     client: &mut Client,
     at: usize,
@@ -266,19 +250,20 @@ async fn ask_until<T>(
     timeout: Duration,
     wanted: impl Fn(&Answer) -> Option<T>,
 ) -> Result<T, String> {
-    let mut last = String::new();
-    for _ in 0..TRIES * client.slowdown() as usize {
+    let patience = Patience::new(client.slowdown());
+    loop {
         client.switch_to(at);
-        match client.call(method.clone(), path, body, timeout).await {
+        let last = match client.call(method.clone(), path, body, timeout).await {
             Ok(answer) => match wanted(&answer) {
                 Some(found) => return Ok(found),
-                None => last = format!("{} {}", answer.status, answer.text()),
+                None => format!("{} {}", answer.status, answer.text()),
             },
-            Err(error) => last = error,
+            Err(error) => error,
+        };
+        if !patience.pause().await {
+            return Err(last);
         }
-        tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    Err(last)
 }
 
 /// Returns the number at the JSON `pointer` in the `/status` of the node at position `at`.
@@ -290,24 +275,24 @@ async fn index_in_status(client: &mut Client, at: usize, pointer: &str) -> Resul
 /// Checks that all nodes reach the same index, now that no client writes any more.
 ///
 /// The leader may still write by itself, for example to record backups. With slow disks, the nodes are then never seen at
-/// the same index. In the end, each must therefore have what any of them had when half of the time was over.
+/// the same index. Each must therefore get what any of them had at the first look. That is done twice, because such a
+/// write can hide that a node is always one entry behind.
 async fn check_convergence(client: &mut Client, names: &[String], shared: &Shared) {
-    let mut applied = BTreeMap::new();
-    let mut halfway = BTreeMap::new();
-    for round in 0..TRIES {
-        for (at, name) in names.iter().enumerate() {
-            let index = index_in_status(client, at, "/store/raft/applied_index").await;
-            applied.insert(name.clone(), index.ok());
-        }
-        if invariants::convergence::check(&applied, &applied).is_ok() {
-            return;
-        }
-        if round == TRIES / 2 {
-            halfway.clone_from(&applied);
-        }
-        tokio::time::sleep(RETRY_INTERVAL).await;
+    for _ in 0..2 {
+        let patience = Patience::new(client.slowdown());
+        let mut first = None;
+        let result = loop {
+            let mut applied = BTreeMap::new();
+            for (at, name) in names.iter().enumerate() {
+                applied.insert(name.clone(), index_in_status(client, at, "/store/raft/applied_index").await.ok());
+            }
+            let result = invariants::convergence::check(first.get_or_insert_with(|| applied.clone()), &applied);
+            if result.is_ok() || !patience.pause().await {
+                break result;
+            }
+        };
+        shared.history().check("convergence: all nodes reach the same index", result);
     }
-    shared.history().record_check(invariants::convergence::check(&halfway, &applied));
 }
 
 /// Makes calls whose clients disconnect, then checks that no temporary file is left over.
@@ -332,13 +317,7 @@ async fn check_temporary_files(client: &mut Client, machines: &[Machine], shared
         }
     }
     disconnect_during_load(client, &mut random, shared).await;
-    let mut left = temporary_files();
-    for _ in 0..600 {
-        if left.is_empty() {
-            break;
-        }
-        tokio::time::sleep(Duration::from_millis(100)).await;
-        left = temporary_files();
-    }
-    shared.history().record_check(invariants::temporary::check(&left));
+    let patience = Patience::new(1);
+    while !temporary_files().is_empty() && patience.pause().await {}
+    shared.history().check("temporary: no file is left over", invariants::temporary::check(&temporary_files()));
 }
