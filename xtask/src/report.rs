@@ -29,6 +29,9 @@ pub struct Sweep {
     /// For each pair of features that can occur together, the number of runs that have used both. The key is `ONE +
     /// OTHER`.
     pub pairs: Counts,
+    /// For each check, how often it was made, and how often it was due but excused.
+    pub made: Counts,
+    pub excused: Counts,
 }
 
 /// A run that failed.
@@ -113,6 +116,25 @@ impl Sweep {
         }
     }
 
+    /// Returns the checks that were excused more often than they were made. That takes as many runs as the coverage.
+    pub fn mostly_excused(&self) -> Vec<&str> {
+        let checks = self.checks().filter(|(_, made, excused)| self.passed >= SWEEP_MIN && excused > made);
+        checks.map(|(check, ..)| check).collect()
+    }
+
+    /// Returns the table of how often each check was made and excused.
+    pub fn table_of_checks(&self) -> String {
+        let width = self.made.keys().map(String::len).max().unwrap_or_default();
+        let rows =
+            self.checks().map(|(check, made, excused)| format!("| {check:width$} | {made:>9} | {excused:>7} |\n"));
+        format!("| {:width$} |      made | excused |\n|---|---:|---:|\n{}", "check", rows.collect::<String>())
+    }
+
+    fn checks(&self) -> impl Iterator<Item = (&str, u64, u64)> {
+        let excused = |check: &String| self.excused.get(check).copied().unwrap_or_default();
+        self.made.iter().map(move |(check, made)| (check.as_str(), *made, excused(check)))
+    }
+
     /// Returns the rare events and the pairs of features that no run has reached.
     fn missed(&self) -> Vec<&str> {
         self.reached
@@ -140,6 +162,7 @@ impl Sweep {
         if !missed.is_empty() {
             page += &format!("\n## Never reached\n\nThese make a sweep fail from {SWEEP_MIN} runs on.\n\n- {missed}\n");
         }
+        page += &format!("\n## Checks\n\n{}", self.table_of_checks());
         page + &matrix(&self.pairs) + &table("Faults", &self.faults) + &table("Reached", &self.reached)
     }
 }
@@ -185,6 +208,18 @@ mod tests {
     }
 
     #[test]
+    fn a_long_sweep_names_the_checks_that_are_mostly_excused() {
+        let sweep = |passed: u64| Sweep {
+            passed,
+            made: [("half".into(), 5), ("mostly".into(), 4), ("never".into(), 0)].into(),
+            excused: [("half".into(), 5), ("mostly".into(), 5), ("never".into(), 1)].into(),
+            ..Sweep::default()
+        };
+        assert_eq!(sweep(SWEEP_MIN).mostly_excused(), ["mostly", "never"]);
+        assert!(sweep(SWEEP_MIN - 1).mostly_excused().is_empty());
+    }
+
+    #[test]
     fn a_page_shows_what_failed_and_what_was_never_reached() {
         let counts = |counts: &[(&str, u64)]| counts.iter().map(|(what, times)| (what.to_string(), *times)).collect();
         let verdict = "seed 8 FAILED: no end".into();
@@ -200,6 +235,8 @@ mod tests {
             faults: counts(&[("Kill", 3), ("Partition", 4)]),
             reached: counts(&[("calls", 2_000), ("boots", 0), ("writes", 900)]),
             pairs: counts(&[("loads + CDC", 2), ("loads + undo", 0)]),
+            made: counts(&[("no gap", 12)]),
+            excused: counts(&[("no gap", 3)]),
         };
         let expected = "\
 # Simulation
@@ -227,6 +264,12 @@ These make a sweep fail from 500 runs on.
 
 - boots
 - loads + undo
+
+## Checks
+
+| check  |      made | excused |
+|---|---:|---:|
+| no gap |        12 |       3 |
 
 ## Runs in which two features met
 

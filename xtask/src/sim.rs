@@ -3,8 +3,9 @@
 //! A *sweep* runs a range of seeds. Unless `--seed` or `--seeds` names them, these are seeds that no earlier sweep has
 //! run: a seed that has passed once finds nothing new until the code changes.
 //!
-//! The simulation counts the rare events in each run. A long sweep fails if an expected event never happened; a short
-//! sweep only reports that it is too short to check this. With `--minutes`, the results are also written to a report.
+//! The simulation counts the rare events in each run. It also counts how often each check was made, and how often it was
+//! excused. A long sweep fails if an expected event never happened, or if a check was mostly excused; a short sweep only
+//! reports that it is too short to check this. With `--minutes`, the results are also written to a report.
 //!
 //! `--promises` runs a few seeds, and shows how often they have checked the four promises that the design is built on.
 //! For each promise, one of these seeds fails if the promise's planted bug is switched on.
@@ -41,6 +42,8 @@ use options::{ERRORS, Options, PROMISES, Variation};
 
 /// Minimum number of lines in a trace. Comparing two shorter traces would prove nothing.
 const TRACE_LINES_MIN: u64 = 10_000;
+/// The table of the checks is printed after every so many runs, because a sweep that is interrupted prints no summary.
+const TABLE_INTERVAL: u64 = 100;
 /// Time limit for shrinking the first failed seed of a sweep.
 const SHRINK_TIME: Duration = Duration::from_secs(180);
 
@@ -80,6 +83,9 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
         Some(None) => println!("the sweep is not recorded: there were uncommitted changes when it began"),
         None => {}
     }
+    if options.variation == Variation::Seeds {
+        println!("{}", sweep.table_of_checks());
+    }
     if let Some(Failure { seed, extra, .. }) = sweep.failed.first() {
         sweep.smallest = shrink::shrink(&binary, &running, &directory(&binary)?, *seed, extra, SHRINK_TIME);
         println!("{}", sweep.smallest.as_deref().unwrap_or("the first failed seed can't be shrunk"));
@@ -105,7 +111,11 @@ pub fn run(arguments: &[String]) -> anyhow::Result<bool> {
     let coverage = sweep.coverage();
     println!("to repeat this sweep: cargo xtask sim --seeds {:?}", sweep.seeds);
     println!("{coverage}");
-    Ok(sweep.failed.is_empty() && !matches!(coverage, Coverage::Missed(_)))
+    let excused = sweep.mostly_excused();
+    if !excused.is_empty() {
+        println!("checks FAILED: mostly excused: {}", excused.join("; "));
+    }
+    Ok(sweep.failed.is_empty() && excused.is_empty() && !matches!(coverage, Coverage::Missed(_)))
 }
 
 /// Removes the copies of the binary that interrupted sweeps have left.
@@ -152,6 +162,11 @@ fn sweep(options: &Options, binary: &Path, running: &Path) -> anyhow::Result<Swe
                     report::add(&mut sweep.faults, ran.faults);
                     report::add(&mut sweep.reached, ran.reached);
                     report::add(&mut sweep.pairs, ran.pairs);
+                    report::add(&mut sweep.made, ran.made);
+                    report::add(&mut sweep.excused, ran.excused);
+                    if extra.is_empty() && sweep.passed.is_multiple_of(TABLE_INTERVAL) {
+                        println!("after {} runs that have passed:\n{}", sweep.passed, sweep.table_of_checks());
+                    }
                 }
                 Err(why) => {
                     println!("{why:#}");
@@ -211,6 +226,8 @@ struct RunResult {
     faults: Counts,
     reached: Counts,
     pairs: Counts,
+    made: Counts,
+    excused: Counts,
 }
 
 fn run_once(binary: &Path, seed: u64, extra: &[String], trace: Option<&Path>) -> anyhow::Result<RunResult> {
@@ -231,6 +248,14 @@ fn run_once(binary: &Path, seed: u64, extra: &[String], trace: Option<&Path>) ->
         let counts = lines.iter().filter_map(|line| line.strip_prefix(start)?.split_once(' '));
         counts.map(|(times, what)| Ok((what.to_string(), times.parse()?))).collect::<anyhow::Result<Counts>>()
     };
+    let (mut made, mut excused) = (Counts::new(), Counts::new());
+    for line in lines.iter().filter_map(|line| line.strip_prefix("check ")) {
+        let [times_made, times_excused, check] = line.splitn(3, ' ').collect::<Vec<_>>()[..] else {
+            bail!("the simulation's line `check {line}` lacks a part");
+        };
+        made.insert(check.into(), times_made.parse()?);
+        excused.insert(check.into(), times_excused.parse()?);
+    }
     Ok(RunResult {
         digest: find("trace ").unwrap_or_default(),
         verdict,
@@ -239,6 +264,8 @@ fn run_once(binary: &Path, seed: u64, extra: &[String], trace: Option<&Path>) ->
         faults: counts("fault ")?,
         reached: counts("reached ")?,
         pairs: counts("pair ")?,
+        made,
+        excused,
     })
 }
 
