@@ -1,6 +1,6 @@
 //! Switches on one bug at a time, and runs seeds until one finds it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::process::Command;
 use std::sync::Mutex;
@@ -61,8 +61,8 @@ pub fn run(program: &Path, mutants: &[&Mutant], start: Start) -> anyhow::Result<
 struct Trial<'a> {
     program: &'a Path,
     start: Start,
-    /// Seeds that have been run without any bug.
-    healthy: Mutex<BTreeSet<u64>>,
+    /// For each seed that has passed without meeting a bug, the numbers of the bugs whose places its run has come by.
+    healthy: Mutex<BTreeMap<u64, BTreeSet<u32>>>,
 }
 
 impl Trial<'_> {
@@ -71,10 +71,15 @@ impl Trial<'_> {
     fn search(&self, mutant: &Mutant) -> anyhow::Result<Option<String>> {
         let first = if self.start == Start::Zero { 0 } else { mutant.seed };
         for seed in [first].into_iter().chain((0..SEEDS_MAX).filter(|seed| *seed != first)) {
+            // A bug can't change a run that never comes by its place.
+            let is_met = self.healthy.lock().expect("no run panics").get(&seed).map(|met| met.contains(&mutant.number));
+            if is_met == Some(false) {
+                continue;
+            }
             let Some(verdict) = self.failure(seed, Some(mutant)).filter(|verdict| mutant.is_found_in(verdict)) else {
                 continue;
             };
-            if self.healthy.lock().expect("no run panics").insert(seed) {
+            if is_met.is_none() {
                 ensure!(self.failure(seed, None).is_none(), "seed {seed} fails without the bug too");
             }
             if self.start == Start::Zero {
@@ -91,7 +96,14 @@ impl Trial<'_> {
         command.args(["--seed", &seed.to_string()]).env("RUST_BACKTRACE", "0");
         command.env("PLANTED", bug.map_or(String::new(), |bug| bug.number.to_string()));
         match child::wait_for(command, SEED_TIME_MAX) {
-            Ok(ended) if ended.status.success() => None,
+            Ok(ended) if ended.status.success() => {
+                let number = |line: &String| line.strip_prefix("met bug ")?.parse::<u32>().ok();
+                let met: BTreeSet<u32> = ended.errors.iter().filter_map(number).collect();
+                if bug.is_none_or(|bug| !met.contains(&bug.number)) {
+                    self.healthy.lock().expect("no run panics").insert(seed, met);
+                }
+                None
+            }
             Ok(ended) => Some(ended.verdict().map_or(ended.status.to_string(), String::from)),
             Err(error) => Some(error.to_string()),
         }
