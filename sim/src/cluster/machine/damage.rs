@@ -23,7 +23,9 @@ impl Machine {
             return false;
         };
         self.shared.trace.line(format_args!("{} fault a bit flips in {name}, at {millionths} millionths", self.name));
-        self.disk.rot(&directory.join(name), millionths)
+        let has_flipped = self.disk.rot(&directory.join(name), millionths);
+        self.record_troubles();
+        has_flipped
     }
 
     /// Makes one write to the database files land in the wrong place. The first `after` writes from now on still
