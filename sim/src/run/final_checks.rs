@@ -146,15 +146,20 @@ pub async fn check_everything(
 /// changes arrived before them.
 async fn check_changes_arrive(client: &mut Client, shared: &Shared) {
     let mut written = None;
-    let patience = Patience::new(client.slowdown());
+    let (mut delivered, mut patience) = (0, Patience::new(client.slowdown()));
     loop {
         if written.is_none() {
             let op = shared.history().next_id();
             writes::execute(client, vec![append(op)], true, Duration::from_secs(5), shared).await;
             written = shared.history().operations().index_of.get(&op).copied();
         }
-        if written.is_some_and(|index| shared.history().deliveries.last() >= index) {
+        let last = shared.history().deliveries.last();
+        if written.is_some_and(|index| last >= index) {
             return;
+        }
+        // A long backlog takes its time, so the bound applies to each delivery.
+        if last > delivered {
+            (delivered, patience) = (last, Patience::new(client.slowdown()));
         }
         if !patience.pause().await {
             break;
