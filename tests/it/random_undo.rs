@@ -12,8 +12,7 @@ use std::path::PathBuf;
 use std::{env, fs};
 
 use generator::lines::Lines;
-use generator::undo::fault;
-use generator::{Generator, Schema};
+use generator::{Generator, Schema, undo};
 use harness::node::{Node, get};
 use serde_json::{Value, json};
 
@@ -208,7 +207,7 @@ impl<'a> Case<'a> {
         if answer["index"].is_null() {
             same(&result, &now, "nothing was written, but the database has changed");
         }
-        if let Some(why) = fault([&before, &after, &unvacuumed, &now, &result], answer["complete"] == true) {
+        if let Err(why) = undo::check([&before, &after, &unvacuumed, &now, &result], answer["complete"] == true) {
             panic!("{what}: {why:.1000}");
         }
         let is_named = |table: &Value| table["kept"] == table["kept_rows"].as_array().map_or(0, Vec::len);

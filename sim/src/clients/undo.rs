@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use generator::Kind;
+use generator::{Kind, NUMBER};
 use rqlite::world::Event;
 use tokio::time::sleep;
 
@@ -64,15 +64,15 @@ pub async fn run(mut client: Client, mut random: Random, workload: Workload, sha
 /// Undoes an update of several rows, of which a later write changes one again. That write comes before the undo, or
 /// while the undo is being planned. The generator's writes seldom meet in the same value.
 async fn undo_contested(client: &mut Client, random: &mut Random, shared: &Shared) -> Option<()> {
-    const CREATE: &str = r#"CREATE TABLE IF NOT EXISTS "contested"(k TEXT PRIMARY KEY, a, b, c)"#;
-    const FILL: &str = r#"INSERT OR IGNORE INTO "contested"(k) VALUES ('one'), ('two')"#;
+    let create = format!(r#"CREATE TABLE IF NOT EXISTS "contested"(k TEXT PRIMARY KEY, a, b, c, {NUMBER})"#);
+    let fill = format!(r#"INSERT OR IGNORE INTO "contested"(k, {NUMBER}) VALUES ('one', 1), ('two', 2)"#);
     let update = |columns: &str, rows: &str| {
         format!(
             r#"UPDATE "contested" SET {} WHERE {rows}"#,
             columns.replace('?', &shared.history().next_id().to_string())
         )
     };
-    write(client, &[CREATE, FILL], shared).await?;
+    write(client, &[create.as_str(), fill.as_str()], shared).await?;
     let (mistake, index) = write(client, &[&update("a = ?, b = ?", "TRUE")], shared).await?;
 
     let later = update(random.one_of(["a = ?", "c = ?", "a = ?, b = ?", "b = ?, c = ?"]), "k = 'one'");

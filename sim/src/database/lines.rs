@@ -3,7 +3,7 @@
 //! full-text index stores its words.
 
 use generator::lines::Lines;
-use generator::{WORDS, identifier, literal};
+use generator::{NUMBER, WORDS, identifier, literal};
 use rusqlite::types::ValueRef;
 use rusqlite::{Connection, Result};
 
@@ -18,8 +18,8 @@ pub struct Table {
     /// The stored columns. In the table `noise`, the columns that depend on an entry's time and random seed are left
     /// out, because the model doesn't know these values.
     pub columns: Vec<String>,
-    /// For each of the `columns`, whether it is a generated column.
-    are_generated: Vec<bool>,
+    /// For each of the `columns`, what its values begin with in [`Lines`].
+    marks: Vec<&'static str>,
     sql: String,
 }
 
@@ -31,17 +31,27 @@ pub fn tables(connection: &Connection) -> Result<Vec<Table>> {
     let table = |row: &rusqlite::Row<'_>| {
         let name: String = row.get(0)?;
         let is_without_rowid: bool = row.get(2)?;
-        let mut columns = connection.prepare_cached("SELECT name, hidden FROM pragma_table_xinfo(?)")?;
-        let columns = columns.query_map([&name], |row| Ok((row.get::<_, String>(0)?, row.get::<_, u8>(1)?)))?;
+        let mut columns = connection.prepare_cached("SELECT name, hidden, pk > 0 FROM pragma_table_xinfo(?)")?;
+        let columns = columns
+            .query_map([&name], |row| Ok((row.get::<_, String>(0)?, row.get::<_, u8>(1)?, row.get::<_, bool>(2)?)))?;
         // Ignore errors: a full-text index whose content table was dropped may even fail to list its columns.
         let columns: Vec<_> = columns.map_while(Result::ok).collect();
-        let is_free = |rowid: &&str| !is_without_rowid && !columns.iter().any(|(name, _)| name == rowid);
+        let is_free = |rowid: &&str| !is_without_rowid && !columns.iter().any(|(name, ..)| name == rowid);
         let rowid = ["rowid", "oid", "_rowid_"].into_iter().find(is_free).unwrap_or("0");
         let columns = columns
             .into_iter()
-            .filter(|(column, hidden)| [0, 3].contains(hidden) && (name != "noise" || column == "op"));
-        let (columns, are_generated) = columns.map(|(column, hidden)| (column, hidden == 3)).unzip();
-        Ok(Table { name, is_virtual: row.get(1)?, rowid, columns, are_generated, sql: row.get(3)? })
+            .filter(|(column, hidden, _)| [0, 3].contains(hidden) && (name != "noise" || column == "op"));
+        let marked = |(column, hidden, is_key): (String, u8, bool)| {
+            let mark = match () {
+                () if hidden == 3 => "=",
+                () if is_key => "*",
+                () if column == NUMBER || name == "ops" && column == "op" => "#",
+                () => "",
+            };
+            (column, mark)
+        };
+        let (columns, marks) = columns.map(marked).unzip();
+        Ok(Table { name, is_virtual: row.get(1)?, rowid, columns, marks, sql: row.get(3)? })
     };
     listed.query_map([], table)?.collect()
 }
@@ -67,7 +77,7 @@ pub fn of(connection: &Connection) -> Result<Lines> {
         let Table { name, sql, .. } = &table;
         let quoted = identifier(&table.name);
         if !table.is_virtual {
-            reader.add_marked(&format!("row|{name}"), &table.query(), &table.are_generated);
+            reader.add_marked(&format!("row|{name}"), &table.query(), &table.marks);
         } else if !sql.contains("content=") && !sql.contains("content =") {
             // The rowid is visible here, and it identifies the row. As text, even 0 differs from "no rowid".
             reader.add(&format!("row|{name}"), &format!("SELECT *, rowid, CAST(rowid AS TEXT) FROM {quoted}"));
@@ -81,13 +91,11 @@ pub fn of(connection: &Connection) -> Result<Lines> {
 }
 
 /// Like [`of`], but adds a line for each row that violates a foreign key, for each problem that the integrity check
-/// finds, for each full-text index that matches its content, and for each table with a primary key.
+/// finds, and for each full-text index that matches its content.
 pub fn with_checks(connection: &Connection) -> Result<Lines> {
     let mut reader = Reader { connection, lines: of(connection)?.iter().collect() };
     reader.add("damage|", "SELECT *, 0 FROM pragma_integrity_check WHERE integrity_check NOT GLOB 'ok' AND integrity_check NOT GLOB '*FTS*'");
     for Table { name, sql, .. } in tables(connection)? {
-        let key = format!("SELECT 0 FROM pragma_table_info({}) WHERE pk = 1", literal(&name));
-        reader.add(&format!("keyed|{name}|"), &key);
         if sql.contains("REFERENCES") {
             let orphans = format!("SELECT rowid, fkid, 0 FROM pragma_foreign_key_check({})", literal(&name));
             reader.add(&format!("orphans|{name}"), &orphans);
@@ -123,8 +131,8 @@ impl Reader<'_> {
         self.add_marked(start, sql, &[]);
     }
 
-    /// Like [`Reader::add`], but prefixes the values of generated columns with `=`.
-    fn add_marked(&mut self, start: &str, sql: &str, are_generated: &[bool]) {
+    /// Like [`Reader::add`], but prefixes the values of each column with its mark.
+    fn add_marked(&mut self, start: &str, sql: &str, marks: &[&str]) {
         let Ok(mut query) = self.connection.prepare(sql) else { return };
         let last = query.column_count() - 1;
         let mut rows = query.raw_query();
@@ -132,7 +140,7 @@ impl Reader<'_> {
             let mut line = start.to_string();
             for column in 0..=last {
                 line.push(if column == last { '@' } else { '|' });
-                line.extend((are_generated.get(column) == Some(&true)).then_some('='));
+                line += marks.get(column).copied().unwrap_or_default();
                 line += &shown(row.get_ref_unwrap(column));
             }
             self.lines.push((line, 1));

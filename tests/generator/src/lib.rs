@@ -28,10 +28,16 @@ pub use names::{identifier, literal};
 use random::Random;
 pub use values::WORDS;
 
+/// The column in which a row has its number. Each `INSERT` gives a new one, and no `UPDATE` changes it. A copy of a row
+/// has the number of the original, and a row that a trigger has inserted has none.
+pub const NUMBER: &str = "row_number";
+
 /// The source of schemas and writes. The same seed and the same calls give the same results.
 pub struct Generator {
     random: Random,
     sqlite_version: u32,
+    /// The [`NUMBER`] of the last row.
+    last_number: u64,
 }
 
 /// A database without rows.
@@ -60,6 +66,8 @@ pub struct Table {
     pub kind: Kind,
     /// In an ordinary table, the first column is the key or a part of it, and the last column has words to search for.
     pub columns: Vec<Column>,
+    /// Whether it has the column [`NUMBER`], which isn't among the `columns`.
+    is_numbered: bool,
     /// A name for the rowid that no column hides, if the table has rowids.
     pub rowid: Option<&'static str>,
     /// The tables and views from which this table gets its rows, directly or indirectly.
@@ -139,7 +147,8 @@ impl Generator {
     /// `sqlite_version` is the oldest SQLite that has to run the statements, such as 3040001 for 3.40.1. STRICT needs
     /// 3.37.
     pub fn new(seed: u64, sqlite_version: u32) -> Generator {
-        Generator { random: Random::new(seed), sqlite_version }
+        // Several generators may write to one database, so each seed has its own range of numbers.
+        Generator { random: Random::new(seed), sqlite_version, last_number: (seed % (1 << 36)) << 16 }
     }
 
     /// Returns a random number below `end`, for the caller's own choices.

@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 /// How often each line occurs. A line is `KIND|TABLE|…`.
 ///
 /// The part of a line after an `@` may legitimately differ between equal databases: it is a hidden rowid, or a search
-/// rank. In the line of a row, the value of a generated column begins with `=`.
+/// rank. In the line of a row, a value begins with `=` if its column is generated, with `*` if it is a part of the
+/// primary key, and with `#` if it is the row's [number](crate::NUMBER).
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Lines(BTreeMap<String, i64>);
 

@@ -2,7 +2,7 @@
 //! statements may fail.
 
 use crate::writes::written_columns;
-use crate::{Generator, Kind, Schema, Search, Table, identifier};
+use crate::{Generator, Kind, NUMBER, Schema, Search, Table, identifier};
 
 impl Generator {
     /// Returns a statement that writes to many rows of one table.
@@ -21,7 +21,8 @@ impl Generator {
             0..=2 => format!("DELETE FROM {name}{condition}"),
             3 => format!("UPDATE OR IGNORE {name} SET {key} = {key} + 1{condition}"),
             4 if table.kind != Kind::RTree => {
-                let columns = written_columns(table).map(|index| table.column(index)).collect::<Vec<_>>().join(", ");
+                let columns = written_columns(table).map(|index| table.column(index));
+                let columns = columns.chain(table.is_numbered.then(|| NUMBER.into())).collect::<Vec<_>>().join(", ");
                 format!(
                     "REPLACE INTO {name}({columns}) SELECT {columns} FROM {name}{condition} ORDER BY {}",
                     table.identity()

@@ -2,7 +2,7 @@
 
 use crate::names::{Names, ROWIDS, spelling};
 use crate::random::Random;
-use crate::{Column, Content, Encoding, Generator, Key, Kind, Query, Schema, Table, identifier, literal};
+use crate::{Column, Content, Encoding, Generator, Key, Kind, NUMBER, Query, Schema, Table, identifier, literal};
 
 const KEYS: &[Key] = &[
     Key::None,
@@ -57,7 +57,7 @@ impl Generator {
             (Encoding::Utf16Be, "UTF-16be"),
         ]);
         let schema = Schema { encoding, statements: vec![format!("PRAGMA encoding='{name}'")], tables: Vec::new() };
-        let Generator { random, sqlite_version } = self;
+        let Generator { random, sqlite_version, .. } = self;
         Builder { random, sqlite_version: *sqlite_version, names: Names::default(), schema }.build()
     }
 }
@@ -120,6 +120,7 @@ impl Builder<'_> {
             definitions.push(format!("{} {definition}{comment}", identifier(&name)));
             columns.push(Column { name, content });
         }
+        definitions.push(format!("{NUMBER} INT"));
         if matches!(key, Key::Composite | Key::CompositeWithoutRowid) {
             let [first, second] = [0, 1].map(|index| identifier(&columns[index].name));
             definitions.push(format!("PRIMARY KEY({second}, {first} DESC)"));
@@ -130,7 +131,7 @@ impl Builder<'_> {
         let end = self.end();
         self.add(format!("CREATE TABLE {}({}){options}{end}", identifier(name), definitions.join(", ")));
         let rowid = ROWIDS.into_iter().find(|rowid| has_rowid && !names.has(rowid));
-        self.describe(name, Kind::Ordinary { key, is_strict }, columns, rowid, Vec::new());
+        self.describe(name, Kind::Ordinary { key, is_strict }, columns, rowid, Vec::new()).is_numbered = true;
     }
 
     fn key_column(&mut self, key: Key) -> (String, Content) {
@@ -253,7 +254,9 @@ impl Builder<'_> {
         let query = Query { columns: vec!["body".into(), "count(*)".into()], from: format!("{view} GROUP BY body") };
         let columns = columns.into();
         let sources = vec![table.name.clone()];
-        self.schema.tables.push(Table { name, kind: Kind::View, columns, rowid: None, sources, queries: vec![query] });
+        let queries = vec![query];
+        let view = Table { name, kind: Kind::View, columns, is_numbered: false, rowid: None, sources, queries };
+        self.schema.tables.push(view);
     }
 
     /// Adds the description of a table, with a query for all its rows.
@@ -265,7 +268,8 @@ impl Builder<'_> {
         rowid: Option<&'static str>,
         sources: Vec<String>,
     ) -> &mut Table {
-        let mut table = Table { name: name.into(), kind, columns, rowid, sources, queries: Vec::new() };
+        let mut table =
+            Table { name: name.into(), kind, columns, is_numbered: false, rowid, sources, queries: Vec::new() };
         let columns = (0..table.columns.len()).map(|index| table.column(index));
         let columns = rowid.map(String::from).into_iter().chain(columns).collect();
         table.queries.push(Query { columns, from: format!("{} ORDER BY {}", identifier(name), table.identity()) });

@@ -1,6 +1,6 @@
 //! Makes statements that change rows. Which rows they change doesn't depend on SQLite's query plan.
 
-use crate::{Content, Generator, Key, Kind, Schema, Search, Table, identifier, values};
+use crate::{Content, Generator, Key, Kind, NUMBER, Schema, Search, Table, identifier, values};
 
 impl Generator {
     /// Returns one statement that writes to a table of `schema`, without a semicolon. It may violate a constraint.
@@ -35,8 +35,13 @@ impl Generator {
     }
 
     fn insert(&mut self, schema: &Schema, table: &Table) -> String {
-        let (mut columns, mut values): (Vec<_>, Vec<_>) =
+        let (mut columns, mut values): (Vec<String>, Vec<String>) =
             written_columns(table).map(|index| (table.column(index), self.value(schema, table, index))).unzip();
+        if table.is_numbered {
+            self.last_number += 1;
+            columns.push(NUMBER.into());
+            values.push(self.last_number.to_string());
+        }
         // Only some tables get an explicit rowid. A contentless table doesn't, because it wouldn't detect a duplicate.
         let may_choose =
             !is_key_the_rowid(table) && matches!(table.kind, Kind::Ordinary { .. } | Kind::Search(Search::Own));

@@ -16,7 +16,8 @@ CREATE TEMP VIEW listed AS SELECT l.*, sql, printf('"%w"', l.name) AS quoted, l.
   WHERE schema = 'main' AND l.type IN ('table', 'virtual') AND l.name NOT GLOB 'sqlite_*';
 .output QUERIES
 SELECT printf('SELECT ''row'', ''%s'', %s || %s FROM %s;', hex(name),
-    (SELECT group_concat(iif(hidden, '''='' || ', '') || replace(EXACTLY, '#', printf('"%w"', c.name)), ', ') FROM pragma_table_xinfo(listed.name) c WHERE hidden <> 1),
+    (SELECT group_concat(CASE WHEN hidden THEN '''='' || ' WHEN pk THEN '''*'' || ' WHEN c.name = 'NUMBER' THEN '''#'' || ' ELSE '' END
+      || replace(EXACTLY, '#', printf('"%w"', c.name)), ', ') FROM pragma_table_xinfo(listed.name) c WHERE hidden <> 1),
     iif(wr, '''@''', iif(type = 'virtual', '''/'' || rowid || ''@''', '''@'' || ' || id)), quoted) FROM listed WHERE NOT is_index;
 SELECT printf('SELECT ''found'', ''%s'', ''%s'', rowid || ''@'' || %s FROM %s WHERE %s MATCH ''%s'';', hex(name), column1,
     iif(sql LIKE '%fts5%', 'round(rank, 12)', ''''''), quoted, quoted, column1)
@@ -37,6 +38,7 @@ SELECT 'damage', '', * FROM pragma_integrity_check WHERE integrity_check <> 'ok'
 pub fn read(file: &Path, writes: &str) -> Lines {
     let queries = file.with_extension("sql");
     let script = SCRIPT
+        .replace("NUMBER", generator::NUMBER)
         .replace("QUERIES", &queries.display().to_string())
         .replace("EXACTLY", &generator::literal(&exactly("#")));
     // Errors are expected. A write may violate a constraint, and a check may fail because a migration has dropped a

@@ -10,16 +10,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use generator::lines::Lines;
+use generator::undo::Coverage;
 use rqlite::world::Event;
 
+use super::answers;
 use super::changes::Replica;
-use super::{answers, undo};
+use super::undo::{self, Demands};
 use crate::checks::history::History;
 use crate::checks::operations::{Claim, Index, Operation, Operations, Outcome, Seen, Target, Work};
 use crate::database::execute::{Statement, StatementResult, execute, roll_back};
-use crate::database::lines;
 use crate::database::ops::{self, OpId};
 use crate::database::scratch::{Database, Scratch};
+use crate::database::{generated, lines};
+use crate::reached::Reached;
 
 type Failure = Box<dyn std::error::Error>;
 
@@ -28,7 +31,7 @@ pub fn judge(history: &mut History, scratch: &Scratch) -> Result<(), String> {
     let mut claims = std::mem::take(&mut history.claims);
     claims.sort_by_key(|claim| *claim.indexes.start());
     let judged = Model::new(history, scratch).and_then(|model| model.run(&claims));
-    history.reached.add(Event::ChangeCompared, judged.map_err(|failure| failure.to_string())?);
+    history.reached.merge(&judged.map_err(|failure| failure.to_string())?);
     Ok(())
 }
 
@@ -52,11 +55,13 @@ struct Model<'a> {
     /// The undos that may have taken effect, and haven't been found in the log yet.
     restores: Vec<(OpId, &'a Target)>,
     /// The earlier states that these undos refer to: `around` has the states before and after an operation, and `at`
-    /// the state at an index. Their rowids follow each VACUUM.
+    /// the state at an index.
     around: BTreeMap<OpId, [Lines; 2]>,
     at: BTreeMap<Index, Lines>,
-    /// The operations in `around` of which a later one has changed a row, even if that row is as they left it again.
-    disturbed: BTreeSet<OpId>,
+    /// The operations in `around` after which another one was meant for the generated tables. It may have changed a
+    /// row and changed it back, which is a conflict that no state shows.
+    opposed: BTreeSet<OpId>,
+    reached: Reached,
 }
 
 impl<'a> Model<'a> {
@@ -72,11 +77,12 @@ impl<'a> Model<'a> {
         let restores = restores.collect();
         let around = BTreeMap::new();
         let at = BTreeMap::new();
-        Ok(Self { history, operations, scratch, database, replica, restores, around, at, disturbed: BTreeSet::new() })
+        let (opposed, reached) = Default::default();
+        Ok(Self { history, operations, scratch, database, replica, restores, around, at, opposed, reached })
     }
 
-    /// Applies all operations, and confirms the `claims` on the way. Returns the number of delivered changes.
-    fn run(mut self, claims: &[Claim]) -> Result<u64, Failure> {
+    /// Applies all operations, and confirms the `claims` on the way. Returns what was checked.
+    fn run(mut self, claims: &[Claim]) -> Result<Reached, Failure> {
         let Operations { by_index, changes, marks, .. } = self.operations;
         let delivered = &self.history.deliveries.by_index;
         let steps: BTreeSet<Index> = by_index.keys().chain(changes.keys()).chain(delivered.keys()).copied().collect();
@@ -104,22 +110,13 @@ impl<'a> Model<'a> {
                 return Err(format!("model: at {index} the model has {mark:?}, the nodes {found:?}").into());
             }
         }
-        Ok(delivered.values().map(|events| events.len() as u64).sum())
+        self.reached.add(Event::ChangeCompared, delivered.values().map(|events| events.len() as u64).sum());
+        Ok(self.reached)
     }
 
-    fn note_disturbed(&mut self) -> Result<(), Failure> {
-        let mut present = None;
-        for (_, target) in &self.restores {
-            if let Target::Write(op, _) = target
-                && let Some([before, after]) = self.around.get(op).filter(|_| !self.disturbed.contains(op))
-            {
-                let now = if let Some(now) = &present { now } else { &*present.insert(self.lines()?) };
-                if undo::lacks_a_written_row([before, after, now]) {
-                    self.disturbed.insert(*op);
-                }
-            }
-        }
-        Ok(())
+    /// Notes that a later write may have changed the rows of all operations in `around`.
+    fn oppose_undos(&mut self) {
+        self.opposed.extend(self.around.keys().copied());
     }
 
     /// Compares `claims` with the model's current state, which lasts until the index `next`. Returns the claims that
@@ -164,8 +161,7 @@ impl<'a> Model<'a> {
         let ops = self.operations.by_index.get(&index).map_or(&[][..], Vec::as_slice);
         let works = || ops.iter().map(|op| &self.operations.by_id[op].work);
         if self.operations.changes.contains_key(&index) || works().any(|work| matches!(work, Work::Undo(_))) {
-            self.explain(index, ops.first().copied())?;
-            return self.note_disturbed();
+            return self.explain(index, ops.first().copied());
         }
         let is_captured = works().all(Replica::captures);
         if !is_captured {
@@ -177,10 +173,14 @@ impl<'a> Model<'a> {
             let before = is_wanted.then(|| self.lines()).transpose()?;
             self.execute(&self.operations.by_id[op])
                 .map_err(|why| format!("answers: operation {op} at {index}: {why}"))?;
+            match &self.operations.by_id[op].work {
+                Work::Execute { statements, .. } | Work::Stream { statements, .. }
+                    if !generated::is_write(statements) => {}
+                _ => self.oppose_undos(),
+            }
             if let Some(before) = before {
                 self.around.insert(*op, [before, self.lines()?]);
             }
-            self.note_disturbed()?;
         }
         self.deliver(index, is_captured)
     }
@@ -233,12 +233,7 @@ impl<'a> Model<'a> {
         let is_vacuum = named.is_none() && now.visible() == result.visible();
         let restore =
             if is_inherited || is_vacuum { None } else { Some(self.find_restore(index, named, &now, &result)?) };
-        if is_vacuum {
-            for state in self.around.values_mut().flatten().chain(self.at.values_mut()) {
-                *state = undo::renumbered(state, [&now, &result]);
-            }
-        }
-        let is_whole = is_inherited || matches!(restore, Some((_, Target::Database(_))));
+        let is_whole = is_inherited || matches!(restore, Some((_, Target::Database(_), _)));
         let is_captured = restore.is_some() && !is_whole && now.only(&["schema"]) == result.only(&["schema"]);
         if !is_captured {
             self.compare_replica(index)?;
@@ -246,7 +241,11 @@ impl<'a> Model<'a> {
         let foreign_keys = if is_whole { self.history.has_foreign_keys } else { self.has_foreign_keys()? };
         found.into_iter().try_for_each(|found| self.replace(found, foreign_keys))?;
         self.database.enforce_foreign_keys(foreign_keys)?;
-        if let Some((op, _)) = restore {
+        if let Some((op, _, Coverage { judged, skipped })) = restore {
+            for table in 0..judged + skipped {
+                self.reached.tally("undo: a table is reverted", table >= judged);
+            }
+            self.oppose_undos();
             self.restores.retain(|(other, _)| *other != op);
             self.around.insert(op, [now, result]);
         }
@@ -261,7 +260,7 @@ impl<'a> Model<'a> {
         named: Option<OpId>,
         now: &Lines,
         result: &Lines,
-    ) -> Result<(OpId, &'a Target), String> {
+    ) -> Result<(OpId, &'a Target, Coverage), String> {
         let mut why = format!("model: no client has asked for entry {index}: {}", lines::difference(now, result));
         for &(op, target) in &self.restores {
             let answer = self.operations.by_id[&op].answer.as_ref();
@@ -272,16 +271,18 @@ impl<'a> Model<'a> {
                 Target::Database(at) => self.at.get(at).map(|before| [before, now]),
             };
             let Some([before, after]) = states else { continue };
-            // An undo may keep a row that was changed and changed back. It is then judged as if it hadn't answered.
-            let may_keep = matches!(target, Target::Write(write, _) if self.disturbed.contains(write));
-            let answer = answer.map(|it| &it.results[0]).filter(|answer| !may_keep || answer["complete"] == true);
-            let check = |after| undo::check(target, [before, after, now, result], answer);
+            let is_opposed = matches!(target, Target::Write(write, _) if self.opposed.contains(write));
+            let demands = Demands {
+                is_complete: answer.is_some_and(|answer| answer.results[0]["complete"] == true),
+                is_unopposed: answer.is_some() && !is_opposed,
+            };
+            let check = |after| undo::check(target, [before, after, now, result], demands);
             let as_planned = match target {
                 Target::Write(_, sent) => self.at.get(sent).map(|sent| undo::as_planned([before, after, sent, now])),
                 _ => None,
             };
             match check(after).or_else(|wrong| as_planned.iter().find_map(|after| check(after).ok()).ok_or(wrong)) {
-                Ok(()) => return Ok((op, target)),
+                Ok(coverage) => return Ok((op, target, coverage)),
                 Err(wrong) => why = format!("undo: operation {op} at {index}, of {target:?}: {wrong}"),
             }
         }
