@@ -430,6 +430,11 @@ impl Store {
         clock::elapsed() < *self.faults.waiting_until.lock()
     }
 
+    /// Returns all versions of the heartbeat, the oldest first.
+    pub fn heartbeats(&self) -> Vec<bucket::Object> {
+        self.objects.versions(BUCKET, HEARTBEAT).into_iter().flatten().collect()
+    }
+
     /// Upload interval of the log archive. `None`: PITR is off.
     pub fn archive_interval(&self) -> Option<Duration> {
         self.storage.archive_ms.map(Duration::from_millis)
