@@ -34,6 +34,7 @@
 //! | [`roots`] | the root of a base backup is written after the objects that it needs | at the end |
 //! | [`readiness`] | a ready node serves requests, and an unready node has logged why | at each health check |
 //! | [`warnings`] | no node warns of a loss that hasn't happened | at the end of a random run |
+//! | [`standby`] | a standby keeps its delay, and waits for production to be gone | at its reads, and at requests to promote it |
 //! | [`stops`] | a node stops only for a reason, and starts when nothing prevents it | at each stop, at the end |
 
 /// Returns the formatted violation unless the condition holds.
@@ -72,6 +73,7 @@ pub mod refused;
 pub mod replay;
 pub mod retention;
 pub mod roots;
+pub mod standby;
 pub mod stops;
 pub mod takeover;
 pub mod temporary;
