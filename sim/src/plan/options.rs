@@ -107,6 +107,8 @@ pub struct Options {
     pub neighbour: Option<Origin>,
     /// Whether a standby follows the log archive, if there is one; see [`Options::standby`].
     pub has_standby: bool,
+    /// Whether the disaster ends with the promotion of the standby, instead of a recovery.
+    pub promotes_standby: bool,
     /// The object store for automatic backups. `None`: the run has no automatic backups.
     pub storage: Option<Storage>,
     /// A disk failure that is armed from the start. Such a run is short, and has no other faults.
@@ -131,6 +133,12 @@ impl Options {
         let values = self.node.flags.iter().filter_map(|flag| flag.strip_prefix("-raft-reap-")?.split_once('='));
         let times = values.map(|(_, time)| rqlite::go::Duration::parse(time).expect("it is a duration").to_std());
         times.min().unwrap_or(Duration::MAX)
+    }
+
+    /// How long a standby holds each write back.
+    pub fn follow_delay(&self) -> Duration {
+        let delay = self.node.flags.iter().find_map(|flag| flag.strip_prefix("-follow-delay="));
+        delay.map_or(Duration::ZERO, |time| rqlite::go::Duration::parse(time).expect("it is a duration").to_std())
     }
 
     /// Whether read replicas can drop out of the cluster without an operator.
@@ -161,6 +169,7 @@ impl Options {
             .with_workloads(random.fork("workloads"))
             .with_other_clusters(random.fork("clusters"))
             .with_fewer_features(random.fork("features"))
+            .with_promotion(random.fork("failover"))
             .with_storm(random.fork("storm"))
             .with_pace(random.fork("pace"))
             .with_conditions(random.fork("conditions"))
@@ -230,6 +239,7 @@ impl Options {
             origin: Origin::Empty,
             disaster: None,
             has_standby: false,
+            promotes_standby: false,
             neighbour: None,
             storage: Storage::draw(Random::new(seed).fork("storage")),
             only_failure: None,
@@ -325,6 +335,22 @@ impl Options {
         self
     }
 
+    /// Decides whether the run ends with the promotion of a standby. Few runs have all that this needs, so a quarter of
+    /// those without an object store get it. They hardly become dearer, because the promotion replaces the final checks.
+    fn with_promotion(mut self, mut random: Random) -> Self {
+        let keeps_all = !random.fork("retention").chance(1, 3);
+        if self.storage.is_some() {
+            self.promotes_standby = self.has_standby && random.chance(1, 2);
+        } else if self.disk_bytes.is_none() && random.chance(1, 4) {
+            let is_fit = |storage: &Storage| storage.interval_ms > 0 && storage.archive_ms.is_some();
+            let storage = std::iter::repeat_with(|| Storage::draw(Random::new(random.next()))).flatten().find(is_fit);
+            self.storage = storage.map(|it| Storage { keep_ms: it.keep_ms.filter(|_| !keeps_all), losses: 0, ..it });
+            self.disaster = Some(Duration::from_millis(random.between(25_000, 40_000)));
+            (self.has_standby, self.promotes_standby) = (true, true);
+        }
+        self
+    }
+
     /// Gives every third cluster of three or more voters a *storm*: its leader changes all the time, and its nodes are
     /// slow or get killed. The run also has more clients, so that more requests are in flight when that happens.
     fn with_storm(mut self, mut random: Random) -> Self {
@@ -392,8 +418,14 @@ impl Options {
     /// The options of the standby. Its flags are those of production, with `-follow`.
     pub fn standby(&self) -> Option<Self> {
         let storage = self.storage.filter(|storage| self.has_standby && storage.archive_ms.is_some())?;
-        let delay =
-            Random::new(self.seed).fork("delay").one_of(["-follow-delay=0s", "-follow-delay=0s", "-follow-delay=3s"]);
+        let mut random = Random::new(self.seed).fork("delay");
+        // A long delay leaves most of the archive to the promotion. It needs a longer retention.
+        let may_be_long = self.promotes_standby && self.disaster.is_some() && storage.keep_ms.is_none();
+        let delay = if may_be_long && random.fork("long").chance(2, 3) {
+            "-follow-delay=15s"
+        } else {
+            random.one_of(["-follow-delay=3s", "-follow-delay=0s"])
+        };
         Some(Self {
             origin: Origin::Empty,
             node: Node { flags: [self.node.flags, &["-follow=/backup.json", delay]].concat().leak(), ..self.node },

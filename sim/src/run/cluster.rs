@@ -120,10 +120,11 @@ impl Clusters {
 
     /// Starts the standby of a run, if it has one.
     pub fn start_standby(&self, driver: &Driver, options: &Options) -> Option<Rc<Standby>> {
+        let nodes = options.cluster.names();
         let options = options.standby()?;
         let shared = self.outsider.of_another_cluster();
         shared.history().prepare(2 * OPERATIONS, true, options.has_flag("-fk"));
-        let standby = Rc::new(Standby::start(driver, options, shared, self.is_seeded));
+        let standby = Rc::new(Standby::start(driver, options, nodes, self.store.clone()?, shared, self.is_seeded));
         Some(self.standby.borrow_mut().insert(standby).clone())
     }
 
