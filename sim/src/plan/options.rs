@@ -336,7 +336,7 @@ impl Options {
     }
 
     /// Decides whether the run ends with the promotion of a standby. Few runs have all that this needs, so a quarter of
-    /// those without an object store get it. They hardly become dearer, because the promotion replaces the final checks.
+    /// those without an object store get it. In them, the promotion takes the place of the final checks.
     fn with_promotion(mut self, mut random: Random) -> Self {
         let keeps_all = !random.fork("retention").chance(1, 3);
         if self.storage.is_some() {

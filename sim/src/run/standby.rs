@@ -111,8 +111,8 @@ impl Standby {
         }
     }
 
-    /// Sometimes restarts the standby right after a read has shown a new state, which may not be durable yet. A crash at
-    /// a random time seldom comes before the next checkpoint.
+    /// Sometimes restarts the standby right after a read has shown a new state, which may not be durable yet. A crash
+    /// at a random time seldom comes before the next checkpoint.
     async fn crash_after_new_states(&self, until: Duration, random: &mut Random, production: &Shared) {
         while clock::elapsed() < until && production.phase() == Phase::Chaos {
             let shown = self.shown.get();

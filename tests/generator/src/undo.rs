@@ -48,7 +48,7 @@ pub fn check(states: [&Lines; 5], is_complete: bool) -> Result<Coverage, String>
             let [old, new, present, got] = versions.each_ref().map(|rows| rows.first().map(|row| &row.cells[..]));
             if versions[3].len() > 1 || !is_row_undone([old, new, present, got], is_complete) {
                 return Err(format!(
-                    "a row of {table} is wrong (complete: {is_complete}). Before, after, now and as the result: {versions:?}"
+                    "a row of {table} is wrong (complete: {is_complete}); before, after, now, result: {versions:?}"
                 ));
             }
             if old.is_some() && new.is_none() && got.is_none() {
