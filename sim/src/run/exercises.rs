@@ -56,6 +56,7 @@ impl<'a> Exercises<'a> {
 
         self.time_quorum_reads(&voters, &mut random).await?;
         self.outlive_a_named_point().await?;
+        self.lose_single_objects(random.fork("losses")).await?;
         if random.chance(1, 4) {
             self.survive_panics(&mut random).await?;
         }
