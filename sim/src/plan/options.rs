@@ -327,6 +327,10 @@ impl Options {
         self.disaster = random.chance(1, 3).then(|| Duration::from_millis(random.between(5_000, 30_000)));
         self.neighbour = random.chance(1, 4).then(|| random.one_of([Origin::Empty, Origin::Store]));
         self.has_standby = self.neighbour.is_none() && random.chance(3, 4);
+        // Only a recovery of the newest state leaves a timeline with a quiet end, which would otherwise be rare.
+        if storage.archive_ms.is_some() && storage.at == "latest" && random.fork("succession").chance(1, 3) {
+            self.disaster.get_or_insert(Duration::from_secs(20));
+        }
         if self.disaster.is_some() || self.neighbour.is_some() {
             // Don't let the object store lose objects: the other cluster's restore would rightly fail if one was
             // missing.
