@@ -65,9 +65,6 @@ pub struct History {
     pub members: Members,
     /// The indexes of the entries that left a load in progress when they were applied.
     pub loading: BTreeSet<Index>,
-    /// The last time that a leader finished reading what others have put into the object store: the end of the log
-    /// archive, or a changed record. It can't append to the archive before that.
-    pub store_read: Duration,
     /// Until when the last fault of the object store lasts.
     pub store_fails_until: Duration,
     violation: Option<String>,

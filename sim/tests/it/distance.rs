@@ -97,6 +97,26 @@ fn an_update_of_the_manifest_that_changes_nothing_asks_no_distant_node() {
     });
 }
 
+/// A write that has just missed a round of the log archive is in the next one.
+#[test]
+fn a_write_is_archived_within_two_intervals() {
+    const EVERY: Duration = Duration::from_secs(3);
+    script::with_store("0..1", async |scene: Scene| {
+        let settings = scene.settings(true, NAME, &json!({"history": {"every": "3s"}}));
+        let mut nodes = scene.start_three(&settings, BACKUP).await;
+        nodes[0].write().await;
+        let leader = nodes.iter_mut().find(|node| node.leads()).expect("there is a leader");
+        leader.wait_for_archive().await;
+        for pause in 0..5 {
+            sleep(EVERY * pause / 4).await;
+            leader.write().await;
+            let written = Instant::now();
+            leader.wait_for_archive().await;
+            assert!(written.elapsed() < 2 * EVERY, "after pause {pause}: {:?}", written.elapsed());
+        }
+    });
+}
+
 /// The leader asks whether a segment exists, compresses the entries, checks that it still leads, and then sends the
 /// segment. That check must not cost a round trip to the other nodes.
 #[test]

@@ -153,7 +153,6 @@ impl Observer for Machine {
                     history.reached.note(Event::SnapshotInstalledAfterInterruption);
                 }
             }
-            Event::TimelineEndFound | Event::RecordOfAnotherRead => history.store_read = clock::elapsed(),
             Event::LogPurgedPastArchive if self.disk.is_limited() => {
                 history.reached.note(Event::ArchiveGivenUpOnFullDisk);
             }
