@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::http::Client;
 use crate::checks::operations::Index;
 use crate::cluster::machine::Machine;
-use crate::cluster::object_store::{NamedPoint, Store};
+use crate::cluster::object_store::{NamedPoint, Store, is_own};
 use crate::cluster::recovery::recover;
 use crate::cluster::shared::{Phase, Shared};
 use crate::random::Random;
@@ -63,13 +63,15 @@ pub async fn check_named_points(machine: &Machine, store: &Store, shared: &Share
     let mut random = Random::new(shared.history().next_id()).fork("names");
     let points = store.named_points().clone();
     for NamedPoint { name, index, cluster } in points {
-        match recover(machine, Target::Named(name.clone()), &mut random, &cluster).await {
-            Ok(file) => {
-                cluster.claim_file(&format!("names: the state of {name}"), index..=index, &file);
-                shared.history().reached.note(Event::NamedPointRestored);
-            }
-            Err(why) if store.lost().iter().any(|object| why.contains(object)) => {}
-            Err(why) => shared.history().record_violation(format!("names: {name} can't be restored: {why}")),
-        }
+        let recovered = recover(machine, Target::Named(name.clone()), &mut random, &cluster).await;
+        let result =
+            recovered.map(|file| cluster.claim_file(&format!("names: the state of {name}"), index..=index, &file));
+        let mut timelines = store.timelines();
+        timelines.retain(|timeline| is_own(&timeline.directory, &cluster));
+        let is_excused = result.is_err() && timelines.iter().any(|timeline| timeline.has_lost_base(index..=index));
+        let mut history = shared.history();
+        history.reached.add(Event::NamedPointRestored, result.is_ok().into());
+        let result = result.map_err(|why| format!("names: {name} can't be restored: {why}; there are {timelines:?}"));
+        history.judge("names: a named state stays", is_excused, result);
     }
 }

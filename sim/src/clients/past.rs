@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::http::Client;
 use super::reads;
+use crate::checks::clocks;
 use crate::checks::operations::{Claim, Index};
 use crate::cluster::shared::{Phase, Shared};
 use crate::database::backup_form::Form;
@@ -16,7 +17,7 @@ use crate::database::generated;
 use crate::database::ops::{MARK, OpId};
 use crate::plan::options::Options;
 use crate::random::Random;
-use crate::world::clock::SimClock;
+use crate::world::clock::{SimClock, elapsed};
 
 /// Pause before and after the client reads the clock. Entries have their times in whole milliseconds, so without the
 /// pause, an entry could have the same time as that reading.
@@ -65,9 +66,10 @@ pub async fn travel(mut client: Client, mut random: Random, options: &Options, s
                 let Some(result) = reads::rows(&mut client, &at, &query).await else { continue };
                 let mut history = shared.history();
                 let end = history.operations().index_of.range(later..).map(|(_, index)| index - 1).min();
-                // An entry gets its time from the leader's clock. After a clock has jumped, the client can't tell which
-                // entries come before `time`.
-                if !history.reached.faults().any(|fault| fault == "ClockJump") {
+                // An entry gets its time from the leader's clock. If that was wrong, the client can't tell which entries
+                // come before `time`.
+                let is_excused = clocks::may_mislead(&history, client.server(), elapsed());
+                if history.reached.tally("past: a query by time", is_excused) {
                     history.reached.note(Event::TimeTravelQueryByTime);
                     let indexes = first..=end.unwrap_or(history.operations().applied());
                     history.claim(Claim::of_query(format!("past: a query with {at}"), indexes, query, result));

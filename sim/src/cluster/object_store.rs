@@ -1,14 +1,15 @@
 //! The object store for automatic backups: a simulated S3 server on a machine of its own. At the end of a run, all
-//! backups in it are checked.
+//! backups in it are checked. It keeps a [ledger](crate::checks::ledger) for that.
 //!
 //! Fault model: the object store refuses requests, loses responses, returns stale objects, doesn't answer at all, and
 //! truncates bodies. It may ignore the conditions of conditional writes. Its listings may lag behind or be truncated,
 //! its objects may move to cold storage, and it may reach its quota. Nodes also crash and restart while they upload.
 
 mod checks;
+pub mod monitoring;
 mod removals;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,15 +18,16 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bucket::{Faults, Listings, Objects, Outcome};
 use parking_lot::{Mutex, MutexGuard};
-use rqlite::backup::archive::archiver::FIRST_BACKOFF_FACTOR;
 use rqlite::world::disk::replace_small;
 use rqlite::world::{Event, Net};
 use serde_json::{Value, json};
 
 use super::shared::{Phase, Shared};
 use crate::checks::invariants::uploads;
+use crate::checks::ledger::content::Content;
+use crate::checks::ledger::timeline::Timeline;
+use crate::checks::ledger::{Fact, Ledger, Loss};
 use crate::checks::operations::Index;
-use crate::clients::http::Client;
 use crate::plan::options::Options;
 use crate::plan::storage::Storage;
 use crate::random::Random;
@@ -62,6 +64,10 @@ const REFUSALS: [u16; 11] = [301, 307, 400, 403, 408, 409, 429, 500, 502, 503, 5
 ///
 /// Source: `docs/design/object-stores.md`.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// For how long a lost object, a full bucket or a hand-over of the heartbeat may disturb the nodes: the minute in which
+/// they notice it, and a generous time to deal with it.
+const AFTERMATH: Duration = Duration::from_secs(150);
 
 /// The nodes' configuration file for automatic backups.
 pub const CONFIG: &str = "/backup.json";
@@ -122,11 +128,8 @@ pub struct Store {
     storage: Storage,
     objects: Objects,
     faults: Arc<StoreFaults>,
-    /// Names of the objects of the log archive that were removed or damaged on purpose.
-    lost: Arc<Mutex<Vec<String>>>,
-    /// Whether the bucket has ever reached its quota. Retention has no grace period while the bucket is full, so the
-    /// grace period can't be checked then.
-    has_been_full: Arc<AtomicBool>,
+    /// The cluster that a disaster has hit.
+    lost_cluster: Arc<Mutex<Option<Shared>>>,
     named_points: Arc<Mutex<Vec<NamedPoint>>>,
 }
 
@@ -142,8 +145,6 @@ pub struct NamedPoint {
 struct StoreFaults {
     storage: Storage,
     random: Mutex<Random>,
-    /// Until when a node may be blocked by a request that is never answered.
-    waiting_until: Mutex<Duration>,
     outage: Range<Duration>,
     /// See [`Store::hang`].
     is_hung: AtomicBool,
@@ -153,8 +154,7 @@ struct StoreFaults {
     main: Mutex<Shared>,
     /// When a node has asked for [`NAME`] or for the [`HEARTBEAT`], for which of them, and what became of that request.
     heads: Mutex<Vec<(SystemTime, String, Outcome)>>,
-    /// The objects about which a node has got a stale answer.
-    stale: Mutex<BTreeSet<String>>,
+    ledger: Mutex<Ledger>,
 }
 
 impl Faults for StoreFaults {
@@ -203,21 +203,21 @@ impl Faults for StoreFaults {
             Outcome::Refused(_) => Event::ObjectStoreRefused,
             Outcome::ReplyLost => Event::ObjectStoreAnswerLost,
             Outcome::Stale => {
-                self.stale.lock().insert(key.into());
+                self.ledger.lock().note(clock::elapsed(), key, Fact::Stale);
                 Event::ObjectStoreAnswerStale
             }
-            Outcome::Never => {
-                // If its first base backup fails, the leader backs off for as long as the attempt took
-                // (`FIRST_BACKOFF_FACTOR`). Any request may be part of that attempt, which waits for the lineage record
-                // and uploads segments too. That pause extends the time for which the node is blocked.
-                let mut until = self.waiting_until.lock();
-                *until = (clock::elapsed() + REQUEST_TIMEOUT * (1 + FIRST_BACKOFF_FACTOR)).max(*until);
-                Event::ObjectStoreSilent
-            }
+            Outcome::Never => Event::ObjectStoreSilent,
             Outcome::Done | Outcome::CutShort | Outcome::Late(_) => return fate,
         };
         shared.history().reached.note(reached);
         fate
+    }
+
+    fn witness(&self, key: &str, body: Option<&[u8]>) {
+        let read = |body: &[u8]| {
+            Content::read(key, || plain(body)).unwrap_or_else(|| panic!("archive: {key} doesn't have its format"))
+        };
+        self.ledger.lock().note(clock::elapsed(), key, body.map(read).map_or(Fact::Removed, Fact::Written));
     }
 
     fn refuses_condition(&self, _: &'static str, condition: &str) -> Option<u16> {
@@ -233,28 +233,19 @@ impl Store {
     pub fn new(storage: Storage, random: Random, shared: &Shared) -> Self {
         let outage = if storage.has_outages { random.fork("outage").outage(Duration::ZERO) } else { Range::default() };
         let random = Mutex::new(random);
-        let waiting_until = Mutex::default();
         let faults = Arc::new(StoreFaults {
             storage,
             random,
-            waiting_until,
             outage,
             is_hung: AtomicBool::new(false),
             burst: Mutex::new(0),
             main: shared.clone().into(),
             heads: Mutex::default(),
-            stale: Mutex::default(),
+            ledger: Mutex::default(),
         });
         let objects = Objects::with(faults.clone());
         objects.put(BUCKET, OTHER.0, OTHER.1, BTreeMap::new());
-        Self {
-            storage,
-            objects,
-            faults,
-            lost: Arc::default(),
-            has_been_full: Arc::default(),
-            named_points: Arc::default(),
-        }
+        Self { storage, objects, faults, lost_cluster: Arc::default(), named_points: Arc::default() }
     }
 
     /// Answers requests until the run ends.
@@ -287,7 +278,13 @@ impl Store {
         // A successor that still saw the heartbeat would rightly wait for the name.
         self.objects.erase(BUCKET, HEARTBEAT);
         let storage = successor.storage.as_mut().expect("it has this store");
-        let promised = &lost.history().promised;
+        *self.lost_cluster.lock() = Some(lost.clone());
+        // A recovery has to find each segment, even if no leader has reported it, and no listing shows it yet.
+        let timelines = self.timelines();
+        let own = timelines.iter().filter(|timeline| is_own(&timeline.directory, lost));
+        let logged = own.map(Timeline::log_end).max().unwrap_or(0);
+        let history = lost.history();
+        let promised = &history.promised;
         match (storage.at, &promised.archived) {
             ("point", Some((timeline, index))) if storage.keep_ms.is_none() => {
                 storage.at = format!("{timeline}/{index}").leak();
@@ -295,41 +292,10 @@ impl Store {
                 *index
             }
             ("backup", _) => promised.full,
-            (_, archived) => promised.full.max(archived.as_ref().map_or(0, |(_, index)| *index)),
-        }
-    }
-
-    /// Polls the leader's `/status` until the chaos phase ends, as an operator's monitoring does. Checks and records
-    /// what the leader reports as backed up.
-    pub async fn watch(&self, mut client: Client, shared: &Shared) {
-        let interval = Duration::from_secs(1);
-        while shared.phase() < Phase::Draining {
-            tokio::time::sleep(interval).await;
-            let Some(leader) = shared.history().leader().filter(|leader| client.knows(leader)).map(String::from) else {
-                continue;
-            };
-            client.switch_to_machine(&leader);
-            let Some(status) =
-                client.get("/status?key=auto_backups", interval).await.ok().and_then(|status| status.json())
-            else {
-                continue;
-            };
-            let archived = status["history"]["line"].as_str().zip(status["history"]["index"].as_u64());
-            if let Some((timeline, index)) = archived.filter(|(timeline, index)| !timeline.is_empty() && *index > 0) {
-                shared.history().promised.archived = Some((timeline.into(), index));
+            (_, archived) => {
+                let reported = promised.full.max(archived.as_ref().map_or(0, |(_, index)| *index));
+                reported.max(history.operations().last_index(logged))
             }
-            let Some(index) =
-                status["last_index"].as_str().and_then(|index| index.parse().ok()).filter(|index| *index > 0)
-            else {
-                continue;
-            };
-            let stored: Vec<_> =
-                self.backups(shared).iter().filter_map(|(_, object)| uploads::read(&object.metadata).ok()).collect();
-            let mut history = shared.history();
-            history.reached.note(Event::UploadReported);
-            history.record_check(uploads::check_reported(&leader, index, &stored));
-            history.promised.full = index;
-            history.keeps_data = false;
         }
     }
 
@@ -341,45 +307,61 @@ impl Store {
             tokio::time::sleep(Duration::from_millis(random.between(1_000, 10_000))).await;
             let names = self.objects.names().into_iter().map(|(_, name)| name);
             let kind = random.one_of(["/pages/", "/log/"]);
-            let names: Vec<String> =
-                names.filter(|name| name.contains(kind) && !self.lost.lock().contains(name)).collect();
+            let lost = self.lost();
+            let names: Vec<String> = names.filter(|name| name.contains(kind) && !lost.contains(name)).collect();
             if names.is_empty() || shared.phase() != Phase::Chaos {
                 continue;
             }
             let name = &names[random.below(names.len() as u64) as usize];
-            let mut body = self.objects.get(BUCKET, name).expect("it was listed").body.to_vec();
             if random.chance(1, 3) {
                 self.objects.make_cold(name);
+                self.note_loss(name, Loss::Cold, shared);
                 shared.history().reached.note(Event::ArchiveObjectsCold);
             } else if random.chance(1, 2) {
-                self.objects.remove(BUCKET, name);
+                self.lose(name, shared);
             } else {
+                let mut body = self.objects.get(BUCKET, name).expect("it was listed").body.to_vec();
                 let at = random.below(body.len() as u64) as usize;
                 body[at] ^= 1 << random.below(8);
                 self.objects.put(BUCKET, name, body, BTreeMap::new());
+                self.note_loss(name, Loss::Damaged, shared);
             }
-            shared.trace.line(format_args!("{HOST} loses {name}"));
             shared.history().reached.note(Event::BaseBackupPagesLost);
-            self.lost.lock().push(name.clone());
-            note_fault(shared, Duration::MAX);
+            note_fault(shared, AFTERMATH);
         }
+    }
+
+    /// Removes an object behind the back of the nodes.
+    pub fn lose(&self, name: &str, shared: &Shared) {
+        self.objects.remove(BUCKET, name);
+        self.note_loss(name, Loss::Removed, shared);
+    }
+
+    fn note_loss(&self, name: &str, loss: Loss, shared: &Shared) {
+        shared.trace.line(format_args!("{HOST} loses {name}: {loss:?}"));
+        self.ledger().note(clock::elapsed(), name, Fact::Lost(loss));
+    }
+
+    /// Lets listings show the objects as they were this long ago.
+    pub fn set_lag(&self, lag: Duration) {
+        self.objects.set_listings(Listings { lag, cut_after: self.storage.cut_after });
     }
 
     /// During the chaos phase, makes listings lag and lets the bucket reach its quota. Truncated listings, if the run
     /// has them, continue after that phase.
     pub async fn lag_and_fill_up(&self, mut random: Random, shared: &Shared) {
-        let Storage { lag_ms, cut_after, fills_up, .. } = self.storage;
-        self.objects.set_listings(Listings { lag: Duration::from_millis(lag_ms), cut_after });
+        let Storage { lag_ms, fills_up, .. } = self.storage;
+        self.set_lag(Duration::from_millis(lag_ms));
         shared.history().reached.add(Event::ObjectStoreListingsLag, u64::from(lag_ms > 0));
         shared.wait_for(Phase::Chaos).await;
         let filling = async {
             tokio::time::sleep(Duration::from_millis(random.between(1_000, 20_000))).await;
             if fills_up {
                 self.objects.set_quota(Some(self.objects.size("")));
-                self.has_been_full.store(true, Ordering::Relaxed);
                 shared.trace.line(format_args!("{HOST} is full"));
                 shared.history().reached.note(Event::ObjectStoreFull);
                 let time = Duration::from_millis(random.between(2_000, 15_000));
+                self.ledger().full = Some(clock::elapsed()..clock::elapsed() + time);
                 note_fault(shared, time);
                 tokio::time::sleep(time).await;
                 self.objects.set_quota(None);
@@ -392,7 +374,7 @@ impl Store {
             () = filling => {}
         }
         self.objects.set_quota(None);
-        self.objects.set_listings(Listings { lag: Duration::ZERO, cut_after });
+        self.set_lag(Duration::ZERO);
     }
 
     /// Decides whether the object store leaves all further requests unanswered.
@@ -400,14 +382,35 @@ impl Store {
         self.faults.is_hung.store(is_hung, Ordering::Relaxed);
     }
 
-    /// Returns the names of the objects that [`Store::lose_objects`] has hit.
+    pub fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.faults.ledger.lock()
+    }
+
+    /// Returns the timelines of all clusters as they are now, in the order in which they began.
+    pub fn timelines(&self) -> Vec<Timeline> {
+        self.ledger().timelines()
+    }
+
+    /// Returns the timeline to which the cluster has added last. The error is a violation.
+    pub fn current_timeline(&self, shared: &Shared) -> Result<Timeline, String> {
+        let own = self.timelines().into_iter().filter(|timeline| is_own(&timeline.directory, shared));
+        own.max_by_key(|timeline| *timeline.written.end()).ok_or_else(|| "archive: it has never begun".into())
+    }
+
+    pub fn lost_cluster(&self) -> Option<Shared> {
+        self.lost_cluster.lock().clone()
+    }
+
+    /// Returns the names of the objects of the log archive that the simulation has removed, damaged or made cold.
     pub fn lost(&self) -> Vec<String> {
-        self.lost.lock().clone()
+        self.ledger().losses().map(|loss| loss.name.clone()).filter(|name| name.contains(".history/")).collect()
     }
 
     /// Returns the names of the objects about which a node has got a stale answer.
     pub fn stale(&self) -> Vec<String> {
-        self.faults.stale.lock().iter().cloned().collect()
+        let ledger = self.ledger();
+        let stale = ledger.records().iter().filter(|record| matches!(record.fact, Fact::Stale));
+        stale.map(|record| record.name.clone()).collect()
     }
 
     /// The names that were given, and that no client has tried to remove.
@@ -424,10 +427,9 @@ impl Store {
         }
     }
 
-    /// Whether a node may still be waiting for an answer that never comes. Such a fault outlasts the chaos phase, until
-    /// the node times out and retries.
-    pub fn blocks_a_node(&self) -> bool {
-        clock::elapsed() < *self.faults.waiting_until.lock()
+    /// Retention period of the log archive.
+    pub fn keep(&self) -> Duration {
+        self.storage.keep_ms.map_or(Duration::MAX, Duration::from_millis)
     }
 
     /// Returns all versions of the heartbeat, the oldest first.
@@ -439,6 +441,17 @@ impl Store {
     pub fn archive_interval(&self) -> Option<Duration> {
         self.storage.archive_ms.map(Duration::from_millis)
     }
+}
+
+const ENCRYPTED: &[u8] = b"age-encryption.org/";
+
+/// Returns an object's content without its encryption.
+fn plain(body: &[u8]) -> Vec<u8> {
+    if !body.starts_with(ENCRYPTED) {
+        return body.into();
+    }
+    let key: age::x25519::Identity = AGE.1.parse().expect("the key is valid");
+    age::decrypt(&key, body).expect("the key opens what the nodes have encrypted")
 }
 
 /// Records a fault that begins now, and lasts for `time`.
@@ -457,17 +470,6 @@ pub fn is_own(text: &str, shared: &Shared) -> bool {
 mod tests {
     use super::*;
     use crate::world::trace::Trace;
-
-    #[test]
-    fn a_request_without_an_answer_blocks_a_node_for_the_pause_too() {
-        let drawn = (0..).find_map(|seed| Storage::draw(Random::new(seed))).unwrap();
-        let storage = Storage { unanswered: 1_000, has_outages: false, ..drawn };
-        for (what, key) in [("HeadObject", "t.owner/sign"), ("PutObject", "t/base/1"), ("ListMultipartUploads", "")] {
-            let store = Store::new(storage, Random::new(1), &Shared::new(Trace::silent(), 0));
-            store.faults.fate(what, key);
-            assert_eq!(*store.faults.waiting_until.lock(), REQUEST_TIMEOUT * 2, "{what} {key}");
-        }
-    }
 
     #[test]
     fn faults_pause_when_a_run_waits_too_long() {

@@ -1,53 +1,41 @@
 //! The final checks, after all faults were healed. First the nodes must work as they are. Then they are restarted, and
 //! nothing may be missing.
 
+mod archive;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hyper::Method;
-use serde_json::Value;
 
 use rqlite::backup::time_travel::COPIES_MAX;
 use rqlite::world::Event;
 
+use super::exercises::{Checked, WAIT_MAX};
 use crate::checks::invariants;
 use crate::checks::liveness::{Patience, wait_until};
 use crate::clients::http::{Answer, CallOptions, Client, Disconnect};
 use crate::clients::loads::disconnect_during_load;
 use crate::clients::reads::{LEVELS, read_at};
 use crate::clients::{backups, named_points, progress, writes};
-use crate::cluster::archive;
+use crate::cluster::archive::eventually;
 use crate::cluster::machine::Machine;
 use crate::cluster::object_store::Store;
 use crate::cluster::shared::{Phase, Shared};
 use crate::database::backup_form::{Form, Format};
 use crate::database::ops::append;
-use crate::plan::options::{Options, Origin};
+use crate::plan::options::Options;
 use crate::random::Random;
-use crate::world::clock;
 use crate::world::log::NodeLogs;
+use archive::Archive;
 
 /// How often a healed node is asked before it counts as not answering.
 const TRIES: usize = 60;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of requests that a node can answer without work.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How many requests a round of the log archive with a base backup sends to the object store, one after the other. With
-/// a short interval, they take longer than the interval itself.
-const BASE_ROUND_REQUESTS: u32 = 30;
 /// A read that goes through the log.
 const STRONG_READ: &str = "/db/query?level=strong&q=SELECT%201";
-
-/// Returns a function that tells how long the slowest of the `machines` has spent in fsyncs since this call.
-fn measure_fsyncs(machines: &[Machine]) -> impl Fn() -> Duration {
-    let before: Vec<u64> = machines.iter().map(|machine| machine.disk.syncs()).collect();
-    move || {
-        let spent = |(machine, before): (&Machine, &u64)| {
-            machine.disk.sync_time() * machine.disk.syncs().saturating_sub(*before) as u32
-        };
-        machines.iter().zip(&before).map(spent).max().unwrap_or_default()
-    }
-}
 
 /// Waits until all faults are healed, then checks everything.
 pub async fn check_everything(
@@ -73,8 +61,8 @@ pub async fn check_everything(
             check_damage_is_repaired(&mut client, machine, shared).await;
         }
         check_nothing_hangs(&mut client, &names, shared).await;
-        if let Some(store) = store.filter(|store| store.archive_interval().is_some()) {
-            check_archive_catches_up(&mut client, store, shared).await;
+        if store.is_some_and(|store| store.archive_interval().is_some()) {
+            check_archive_catches_up(&mut client, shared).await;
         }
         if !machines[0].is_scripted() {
             check_convergence(&mut client, &names, shared).await;
@@ -92,8 +80,6 @@ pub async fn check_everything(
             return shared.history().record_violation(violation);
         }
     }
-    let ready = clock::elapsed();
-    let fsync_time = measure_fsyncs(machines);
     for level in LEVELS {
         let violation = format!("stops: no answer to a {level} read of a healed node");
         let is_answered = async || read_at(&mut client, level, Duration::from_secs(10), shared).await;
@@ -105,30 +91,12 @@ pub async fn check_everything(
         let changed = index_in_status(&mut client, 0, "/store/db_applied_index").await;
         let changed = shared.history().record_check(changed);
         if let Some(index) = changed {
-            if let Some(every) = store.archive_interval() {
-                let world = machines[0].restorer(&Random::new(index), false, shared);
-                // A change that has just missed a round waits for the end of that round, and for the next one. A round
-                // also waits for the checkpoints of others, such as a full backup or a `VACUUM`.
-                let requests = BASE_ROUND_REQUESTS * Duration::from_millis(2 * options.latency_ms.1);
-                let delay_max = || 2 * (every + options.conditions.round_time()) + requests + fsync_time();
-                archive::check_in_time(&world, index, ready, delay_max, shared).await;
-            }
             store.check(index, options, shared).await;
             if store.archive_interval().is_some() {
                 let random = Random::new(shared.history().next_id()).fork("history");
-                let clocks_agree = machines.iter().all(|machine| machine.clock.is_right());
-                let is_alone =
-                    options.origin != Origin::Store && options.neighbour.is_none() && !options.cluster.is_neighbour;
-                let is_unbroken = options.scenario.is_none()
-                    && !options.cluster.begins_old
-                    && options.cluster.recovery.is_none()
-                    && options.disk_bytes.is_none()
-                    && shared.history().reached.count(Event::ArchiveGivenUpOnFullDisk) == 0
-                    && store.lost().is_empty()
-                    && shared.history().booted.is_empty();
-                let worlds = [false, true].map(|is_upgraded| machines[0].restorer(&random, is_upgraded, shared));
-                archive::check(&worlds, index, [clocks_agree, is_alone, is_unbroken], &store.lost(), random, shared)
-                    .await;
+                let mut archive = Archive { client: &mut client, machines, options, store, random, shared };
+                let result = archive.check(index).await;
+                shared.history().record_check(result);
             }
         }
     }
@@ -227,23 +195,20 @@ async fn check_nothing_hangs(client: &mut Client, names: &[String], shared: &Sha
 }
 
 /// Checks that the log archive gets the last change without any restart.
-async fn check_archive_catches_up(client: &mut Client, store: &Store, shared: &Shared) {
-    let mut archive = Value::Null;
-    let mut tries = 0..TRIES;
-    while store.blocks_a_node() || tries.next().is_some() {
+async fn check_archive_catches_up(client: &mut Client, shared: &Shared) {
+    let caught_up = eventually(WAIT_MAX * client.slowdown(), async || -> Checked {
         if let Some(leader) = shared.history().leader() {
             client.switch_to_machine(leader);
         }
         let status = client.get("/status", SHORT_TIMEOUT).await;
-        let mut status = status.ok().and_then(|status| status.json()).unwrap_or_default();
+        let status = status.ok().and_then(|status| status.json()).unwrap_or_default();
         let changed = status["store"]["db_applied_index"].as_u64();
-        archive = status["auto_backups"]["history"].take();
-        if changed.is_some() && archive["index"].as_u64() >= changed {
-            return;
-        }
-        tokio::time::sleep(RETRY_INTERVAL).await;
-    }
-    shared.history().record_violation(format!("archive: it stands still after all faults ended: {archive}"));
+        let archive = &status["auto_backups"]["history"];
+        let has_all = changed.is_some() && archive["index"].as_u64() >= changed;
+        has_all.then_some(()).ok_or_else(|| format!("archive: it stands still after all faults ended: {archive}"))
+    });
+    let result = caught_up.await;
+    shared.history().record_check(result);
 }
 
 /// Asks the node at position `at` until `wanted` accepts its answer. When the time is over, returns the last answer as

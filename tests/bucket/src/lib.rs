@@ -62,6 +62,9 @@ pub trait Faults: Send + Sync {
         Outcome::Done
     }
 
+    /// Learns that a request has written this `body`, or has removed the object. It must not use the [`Objects`].
+    fn witness(&self, _key: &str, _body: Option<&[u8]>) {}
+
     /// Whether the server supports conditional writes. If not, it ignores their conditions.
     fn supports_conditions(&self) -> bool {
         true
@@ -313,6 +316,7 @@ impl Objects {
                 return Err(s3_error!(PreconditionFailed));
             }
         }
+        self.faults.witness(&name.1, Some(&body[..]));
         let etag = state.publish(name, body, metadata);
         if fate == Outcome::ReplyLost { Err(refused(500)) } else { Ok(ETag::Strong(etag)) }
     }
@@ -462,6 +466,9 @@ impl S3 for Objects {
         let object = self.get(&input.bucket, &input.key).filter(|_| input.key.contains(".history/"));
         if object.is_some_and(|object| SystemTime::now() < object.modified + lock) {
             return Err(s3_error!(AccessDenied, "Access Denied because object protected by object lock."));
+        }
+        if self.get(&input.bucket, &input.key).is_some() {
+            self.faults.witness(&input.key, None);
         }
         self.remove(&input.bucket, &input.key);
         if fate == Outcome::ReplyLost {

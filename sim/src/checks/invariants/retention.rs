@@ -24,7 +24,7 @@ pub fn check(objects: &[Object], keep: Duration) -> Result<(), String> {
     for removed in objects {
         let Some(now) = removed.removed else { continue };
         let timeline = || objects.iter().filter(|object| object.timeline == removed.timeline);
-        let is_old = |object: &Object| object.written + keep <= now;
+        let is_old = |object: &Object| object.written.saturating_add(keep) <= now;
         let replaces = |object: &Object| {
             object.is_base
                 && object.removed.is_none_or(|later| later > now)

@@ -2,6 +2,7 @@
 //! pages. The root is written after these objects, and they are not removed while somebody may still read the root.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 /// An object that the object store has or had.
@@ -16,14 +17,18 @@ pub struct Object {
 }
 
 /// Checks all objects that were ever written. After retention has retired a root, readers may still use it for the time
-/// `grace`.
-pub fn check(objects: &BTreeMap<String, Object>, grace: Duration) -> Result<(), String> {
+/// `grace`, except while the nodes take the object store for `full`.
+pub fn check(objects: &BTreeMap<String, Object>, grace: Duration, full: &Range<Duration>) -> Result<(), String> {
     for (name, root) in objects {
-        let readable_until = if name.contains("/retired/") { Some(root.written + grace) } else { root.removed };
+        let is_retired = name.contains("/retired/");
+        let readable_until = |now: Duration| {
+            let grace = if full.contains(&now) { Duration::ZERO } else { grace };
+            if is_retired { Some(root.written + grace) } else { root.removed }
+        };
         for needed in &root.needs {
             let found = objects.get(needed).filter(|object| object.written <= root.written);
             ensure!(found.is_some(), "roots: {name} was written before {needed}");
-            let is_too_early = |removed| readable_until.is_none_or(|until| removed < until);
+            let is_too_early = |removed: Duration| readable_until(removed).is_none_or(|until| removed < until);
             ensure!(
                 !found.and_then(|object| object.removed).is_some_and(is_too_early),
                 "roots: {needed} was removed, but {name} needs it"
@@ -46,12 +51,15 @@ mod tests {
                 needs: needs.iter().map(ToString::to_string).collect(),
             };
             let objects = [(root, object(10, None, &["p"])), ("p", object(written, removed, &[]))];
-            check(&objects.map(|(name, object)| (name.to_string(), object)).into(), Duration::from_secs(10))
+            let full = Duration::from_secs(12)..Duration::from_secs(15);
+            check(&objects.map(|(name, object)| (name.to_string(), object)).into(), Duration::from_secs(10), &full)
         };
         assert_eq!(check_with("t/base/1", 10, None), Ok(()));
         assert!(check_with("t/base/1", 11, None).unwrap_err().contains("was written before"));
         assert!(check_with("t/kept/1", 9, Some(20)).unwrap_err().contains("was removed"));
         assert!(check_with("t/retired/1", 9, Some(19)).is_err());
         assert_eq!(check_with("t/retired/1", 9, Some(20)), Ok(()));
+        assert_eq!(check_with("t/retired/1", 9, Some(14)), Ok(()));
+        assert!(check_with("t/base/1", 9, Some(14)).is_err());
     }
 }

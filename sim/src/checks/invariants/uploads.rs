@@ -30,23 +30,25 @@ pub fn read(metadata: &BTreeMap<String, String>) -> Result<Upload, String> {
     Ok(Upload { incarnation: metadata.get("rqlite-incarnation").cloned().unwrap_or_default(), changed })
 }
 
-/// Checks all versions of the backup object, in the order of their upload. `index` is the index of the cluster's last
-/// change, if that change must be backed up by now.
-///
-/// Duplicates and order are checked only if `is_conditional`. In an object store without conditional writes, a state
-/// may be uploaded twice after a lost response, and the late upload of a deposed leader may replace a newer one.
-pub fn check(uploads: &[Upload], index: Option<u64>, is_conditional: bool) -> Result<(), String> {
+/// Checks the last of all `uploads`. `index` is the index of the cluster's last change, if that change must be backed up
+/// by now.
+pub fn check_newest(uploads: &[Upload], index: Option<u64>) -> Result<(), String> {
     let newest = uploads.last().map_or(0, |upload| upload.changed.1);
     ensure!(
         index.is_none_or(|index| index <= newest),
         "uploads: the newest holds the state at {newest}, not at {index:?}"
     );
-    for pair in uploads.windows(2).filter(|_| is_conditional) {
-        ensure!(pair[0] != pair[1], "uploads: an unchanged database was uploaded again: {:?}", pair[0]);
-        if pair[0].incarnation == pair[1].incarnation && pair[0].changed > pair[1].changed {
-            return Err(format!("uploads: {:?} was replaced by the older {:?}", pair[0], pair[1]));
-        }
-    }
+    Ok(())
+}
+
+/// Checks two consecutive uploads to an object store with conditional writes. Without these, a state may be uploaded
+/// twice after a lost response, and the late upload of a deposed leader may replace a newer one.
+pub fn check_order(one: &Upload, next: &Upload) -> Result<(), String> {
+    ensure!(one != next, "uploads: an unchanged database was uploaded again: {one:?}");
+    ensure!(
+        one.incarnation != next.incarnation || one.changed <= next.changed,
+        "uploads: {one:?} was replaced by the older {next:?}"
+    );
     Ok(())
 }
 
@@ -74,13 +76,16 @@ pub fn newest(backups: &[(String, Object)], count: usize) -> Vec<&(String, Objec
     newest.into_iter().take(count).collect()
 }
 
-/// Checks that a cluster has made backups (`count`), under the right name, and that the newest ones still exist
-/// (`are_kept`). A backup is `misplaced` if it has the name that another running cluster uses, or if it has a separate
-/// name although the usual name was available.
-pub fn check_place(count: usize, misplaced: Option<&String>, are_kept: bool) -> Result<(), String> {
-    ensure!(count > 0, "uploads: the cluster has never made a backup");
-    ensure!(misplaced.is_none(), "uploads: a backup has the wrong name for its cluster: {misplaced:?}");
-    ensure!(are_kept, "uploads: one of the newest backups was removed or replaced");
+/// Checks the `name` of a backup. It is wrong if another running cluster uses it, or if it is a separate name although
+/// the usual name was available.
+pub fn check_name(name: &str, is_right: bool) -> Result<(), String> {
+    ensure!(is_right, "uploads: a backup has the wrong name for its cluster: {name}");
+    Ok(())
+}
+
+/// Checks that one of the [`newest`] backups still exists.
+pub fn check_kept(name: &str, is_kept: bool) -> Result<(), String> {
+    ensure!(is_kept, "uploads: one of the newest backups was removed or replaced: {name}");
     Ok(())
 }
 
@@ -110,16 +115,14 @@ mod tests {
         let upload =
             |incarnation: &str, term, index| Upload { incarnation: incarnation.into(), changed: (term, index) };
         let good = [upload("", 1, 3), upload("", 2, 9), upload("b", 5, 7)];
-        assert_eq!(check(&good, Some(7), true), Ok(()));
-        assert_eq!(check(&[], Some(0), true), Ok(()));
-        assert!(check(&good, Some(8), true).unwrap_err().contains("not at Some(8)"));
+        assert_eq!(check_newest(&good, Some(7)), Ok(()));
+        assert_eq!(check_newest(&[], Some(0)), Ok(()));
+        assert!(check_newest(&good, Some(8)).unwrap_err().contains("not at Some(8)"));
         assert_eq!(check_reported("n1", 9, &good), Ok(()));
         assert!(check_reported("n1", 8, &good).unwrap_err().contains("never got"));
-        let twice = [upload("", 1, 3), upload("", 1, 3)];
-        assert!(check(&twice, Some(3), true).unwrap_err().contains("uploaded again"));
-        assert_eq!(check(&twice, Some(3), false), Ok(()));
-        let back = [upload("", 2, 9), upload("", 1, 3)];
-        assert!(check(&back, Some(3), true).unwrap_err().contains("older"));
+        assert!(good.windows(2).all(|pair| check_order(&pair[0], &pair[1]).is_ok()));
+        assert!(check_order(&good[0], &good[0]).unwrap_err().contains("uploaded again"));
+        assert!(check_order(&good[1], &good[0]).unwrap_err().contains("older"));
         assert!(check_others(&["a".into(), "b".into()], "a").is_err());
         assert!(read(&BTreeMap::new()).is_err());
     }

@@ -1,16 +1,17 @@
 //! Checks everything that a cluster has put into the object store.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::Ordering;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
-use bucket::{Name, Object, Outcome};
-use rqlite::backup::archive::pages::needed_objects;
+use bucket::{Object, Outcome};
 use rqlite::world::Event;
 
-use super::{AGE, BUCKET, HEARTBEAT, NAME, OF_RQLITE, OTHER, Store, is_own};
+use super::{AFTERMATH, BUCKET, ENCRYPTED, HEARTBEAT, NAME, OF_RQLITE, OTHER, Store, is_own, plain};
 use crate::checks::invariants::uploads::{self, Upload};
 use crate::checks::invariants::{retention, roots};
+use crate::checks::ledger;
+use crate::checks::ledger::content::{self, Content, Shelf};
+use crate::checks::ledger::timeline::View;
 use crate::checks::operations::Index;
 use crate::cluster::shared::Shared;
 use crate::database::backup_form::{Form, Format};
@@ -38,6 +39,19 @@ impl Store {
         backups
     }
 
+    /// Checks that the write at `index` is in the log archive, or in a full backup if there is no log archive.
+    pub fn check_has(&self, index: Index, shared: &Shared) -> Result<(), String> {
+        if self.archive_interval().is_some() {
+            let current = self.current_timeline(shared)?;
+            let has_it = current.points(View::Possible).last() >= Some(&index);
+            return has_it.then_some(()).ok_or_else(|| format!("the write at {index} isn't in {current:?}"));
+        }
+        let backups = self.backups(shared);
+        let states = backups.iter().filter_map(|(_, object)| uploads::read(&object.metadata).ok());
+        let newest = states.map(|upload| upload.changed.1).max();
+        (newest >= Some(index)).then_some(()).ok_or_else(|| format!("the backups end at {newest:?}, before {index}"))
+    }
+
     /// Waits until the newest backup holds the last change of the database, which is at `index`. Then checks all
     /// objects.
     pub async fn check(&self, index: Index, options: &Options, shared: &Shared) {
@@ -58,14 +72,17 @@ impl Store {
         // A cluster that was restored from an earlier state takes over the backup's name only with the setting `adopt`.
         // Otherwise it may upload under another name.
         let may_move = options.origin == Origin::Store && self.storage.at == "backup" && !self.storage.adopts;
-        let was_handed_over = self.was_handed_over();
-        let misplaced =
-            backups.iter().find(|(name, _)| name.ends_with(NAME) == is_neighbour && !may_move && !was_handed_over);
-        let is_kept = |(name, object): &&(String, Object)| {
-            self.objects.get(BUCKET, name).is_some_and(|now| now.etag == object.etag)
-        };
-        let kept = was_handed_over
-            || uploads::newest(&backups, 1 + usize::from(self.storage.is_timestamped)).iter().all(is_kept);
+        let hand_overs = self.hand_overs();
+        let has_moved = |object: &Object| may_move || hand_overs.iter().any(|time| *time <= object.modified);
+        for (name, object) in &backups {
+            let result = uploads::check_name(name, name.ends_with(NAME) != is_neighbour);
+            shared.history().judge("uploads: the right name", result.is_err() && has_moved(object), result);
+        }
+        for (name, object) in uploads::newest(&backups, 1 + usize::from(self.storage.is_timestamped)) {
+            let is_kept = self.objects.get(BUCKET, name).is_some_and(|now| now.etag == object.etag);
+            let is_excused = !is_kept && hand_overs.iter().any(|time| object.modified <= *time + AFTERMATH);
+            shared.history().judge("uploads: the newest are kept", is_excused, uploads::check_kept(name, is_kept));
+        }
         let replacement = backups.iter().find(|(name, _)| name == NAME);
         let lacks_copy = replacement
             .is_some_and(|(_, first)| !self.was_written_blindly(NAME, first) && !self.has_copy(first, shared));
@@ -86,19 +103,22 @@ impl Store {
             Event::UploadRemoved,
             backups.iter().filter(|(name, _)| self.objects.get(BUCKET, name).is_none()).count() as u64,
         );
-        history.record_check(uploads::check_place(backups.len(), misplaced.map(|(name, _)| name), kept));
+        if backups.is_empty() {
+            history.record_violation("uploads: the cluster has never made a backup".into());
+        }
     }
 
-    /// Whether a cluster has taken the name of the backups after a clean stop had freed it, or without being able to
-    /// know that another one held it. Both clusters then upload their state again, under their new names.
-    fn was_handed_over(&self) -> bool {
-        self.objects.versions(BUCKET, HEARTBEAT).windows(2).any(|pair| {
-            let [Some(old), Some(new)] = pair else { return false };
+    /// Returns when a cluster has taken the name of the backups after a clean stop had freed it, or without being able
+    /// to know that another one held it. Both clusters then upload their state again, under their new names.
+    fn hand_overs(&self) -> Vec<SystemTime> {
+        let hand_over = |pair: &[Option<Object>]| {
+            let [Some(old), Some(new)] = pair else { return None };
             let wait = old.metadata.get("rqlite-released").and_then(|seconds| seconds.parse().ok());
             let was_free = wait.is_some_and(|wait| old.modified + Duration::from_secs(wait) <= new.modified);
-            (was_free || self.was_written_blindly(HEARTBEAT, new))
-                && old.metadata.get("rqlite-cluster") != new.metadata.get("rqlite-cluster")
-        })
+            let has_changed = old.metadata.get("rqlite-cluster") != new.metadata.get("rqlite-cluster");
+            (has_changed && (was_free || self.was_written_blindly(HEARTBEAT, new))).then_some(new.modified)
+        };
+        self.objects.versions(BUCKET, HEARTBEAT).windows(2).filter_map(hand_over).collect()
     }
 
     /// Whether the object store gave a stale answer about `name` right before this `object` was written there, and
@@ -134,12 +154,12 @@ impl Store {
     /// Removes the newest backup, `name`, and waits for the next one.
     async fn check_replaced(&self, name: &str, shared: &Shared) {
         let before = self.backups(shared).len();
-        self.objects.remove(BUCKET, name);
+        self.lose(name, shared);
         // With one backup a day, a new leader would rightly be content with an earlier backup of that day.
         if self.storage.interval_ms == 0 {
             for (earlier, _) in self.backups(shared) {
                 if self.objects.get(BUCKET, &earlier).is_some() {
-                    self.objects.remove(BUCKET, &earlier);
+                    self.lose(&earlier, shared);
                 }
             }
         }
@@ -160,17 +180,22 @@ impl Store {
         let roots = self.check_roots(shared);
         let mut archive = self.archive();
         archive.retain(|object| is_own(&object.timeline, shared));
+        let hand_overs = self.hand_overs();
         let mut history = shared.history();
         history.record_check(roots);
         history.reached.add(Event::Upload, backups.len() as u64);
         let Some(states) = history.record_check(read) else { return };
-        // With timestamped names, conditional writes don't help: no condition can keep a deposed leader from adding an
-        // object under a new name.
-        history.record_check(uploads::check(
-            &states,
-            index,
-            self.storage.is_conditional && !self.storage.is_timestamped && !self.was_handed_over(),
-        ));
+        history.record_check(uploads::check_newest(&states, index));
+        // Only conditional writes promise an order. With timestamped names they don't help: no condition can keep a
+        // deposed leader from adding an object under a new name.
+        if self.storage.is_conditional && !self.storage.is_timestamped {
+            for (pair, objects) in states.windows(2).zip(backups.windows(2)) {
+                let result = uploads::check_order(&pair[0], &pair[1]);
+                let is_near =
+                    |time: &SystemTime| *time <= objects[1].1.modified && objects[0].1.modified <= *time + AFTERMATH;
+                history.judge("uploads: in order", result.is_err() && hand_overs.iter().any(is_near), result);
+            }
+        }
         let others = self
             .objects
             .names()
@@ -178,13 +203,9 @@ impl Store {
             .map(|(_, name)| name)
             .filter(|name| !name.contains(NAME) || name == OTHER.0);
         history.record_check(uploads::check_others(&others.collect::<Vec<_>>(), OTHER.0));
-        if let Some(keep) = self.storage.keep_ms {
-            history.reached.add(
-                Event::ArchiveObjectsNotKept,
-                archive.iter().filter(|object| object.removed.is_some()).count() as u64,
-            );
-            history.record_check(retention::check(&archive, Duration::from_millis(keep)));
-        }
+        let removed = archive.iter().filter(|object| object.removed.is_some()).count();
+        history.reached.add(Event::ArchiveObjectsNotKept, removed as u64);
+        history.record_check(retention::check(&archive, self.keep()));
         if self.objects.get(BUCKET, OTHER.0).is_none_or(|object| object.body != OTHER.1) {
             history.record_violation("uploads: somebody else's object was changed".into());
         }
@@ -203,59 +224,31 @@ impl Store {
     /// still needed it.
     fn check_roots(&self, shared: &Shared) -> Result<(), String> {
         // Look at the objects of all clusters, because a timeline may share pages with a timeline of another cluster.
-        let names = self.objects.names().into_iter().chain(self.objects.removed());
-        let read = |(_, name): Name| {
-            let versions = self.objects.versions(BUCKET, &name);
-            let first = versions.iter().flatten().next()?;
-            let needs = name
-                .ends_with(".root.gz")
-                .then(|| needed_objects(&name, &plain(&first.body)).expect("nobody damages roots"));
-            let written = first.modified.duration_since(UNIX_EPOCH).ok()?;
-            let removed = self.removed_at(&name).filter(|_| !self.lost.lock().contains(&name));
-            Some((name, roots::Object { written, removed, needs: needs.unwrap_or_default() }))
+        let ledger = self.ledger();
+        let read = |(name, object): (&str, ledger::Object<'_>)| {
+            let needs = if let Content::Root(root) = object.first.content { root.needs.clone() } else { Vec::new() };
+            (name.to_string(), roots::Object { written: object.first.written, removed: object.removed, needs })
         };
-        let objects: BTreeMap<String, roots::Object> = names.filter_map(read).collect();
+        let objects: BTreeMap<String, roots::Object> = ledger.objects().into_iter().map(read).collect();
         let collected =
             objects.iter().filter(|(name, object)| name.contains("/retired/") && object.removed.is_some()).count();
         shared.history().reached.add(Event::BaseBackupPagesCollected, collected as u64);
-        let grace = self.storage.keep_ms.filter(|_| !self.has_been_full.load(Ordering::Relaxed));
-        roots::check(&objects, grace.map_or(Duration::ZERO, Duration::from_millis))
+        let full = ledger.full.as_ref().map(|full| full.start..full.end + AFTERMATH).unwrap_or_default();
+        roots::check(&objects, self.storage.keep_ms.map_or(Duration::ZERO, Duration::from_millis), &full)
     }
 
-    fn removed_at(&self, name: &str) -> Option<Duration> {
-        self.objects.removed_at(BUCKET, name)?.duration_since(UNIX_EPOCH).ok()
-    }
-
-    /// Returns all objects that the log archive ever had.
+    /// Returns all base backups and log segments that the log archive ever had.
     fn archive(&self) -> Vec<retention::Object> {
-        let all = self.objects.names().into_iter().chain(self.objects.removed());
-        let all = all.filter(|(_, name)| !self.lost.lock().contains(name));
-        let read = |(_, name): Name| {
-            let (directory, file) = name.rsplit_once('/')?;
-            let (timeline, kind) = directory.strip_prefix(NAME)?.rsplit_once('/')?;
-            if matches!(kind, "kept" | "retired") {
-                return None;
-            }
-            let last = self.objects.versions(BUCKET, &name).into_iter().flatten().next_back()?;
-            Some(retention::Object {
-                timeline: timeline.into(),
-                is_base: kind == "base",
-                index: file.split('.').next()?.parse().ok()?,
-                written: last.modified.duration_since(UNIX_EPOCH).ok()?,
-                removed: self.removed_at(&name),
-            })
+        let read = |(name, object): (&str, ledger::Object<'_>)| {
+            let (is_base, index) = match object.last.content {
+                Content::Root(root) if content::shelf(name) == Some(Shelf::Base) => (true, root.index),
+                Content::Segment(entries) => (false, entries.first()?.index),
+                _ => return None,
+            };
+            let timeline = content::directory(name).into();
+            Some(retention::Object { timeline, is_base, index, written: object.last.written, removed: object.removed })
         };
-        all.filter_map(read).collect()
+        let ledger = self.ledger();
+        ledger.objects().into_iter().filter_map(read).collect()
     }
-}
-
-const ENCRYPTED: &[u8] = b"age-encryption.org/";
-
-/// Returns an object's content without its encryption.
-pub(super) fn plain(body: &[u8]) -> Vec<u8> {
-    if !body.starts_with(ENCRYPTED) {
-        return body.into();
-    }
-    let key: age::x25519::Identity = AGE.1.parse().expect("the key is valid");
-    age::decrypt(&key, body).expect("the key opens what the nodes have encrypted")
 }

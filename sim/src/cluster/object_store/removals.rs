@@ -2,8 +2,7 @@
 
 use serde_json::Value;
 
-use super::checks::plain;
-use super::{BUCKET, NAME, Store, is_own};
+use super::{BUCKET, NAME, Store, is_own, plain};
 use crate::checks::invariants::uploads;
 use crate::checks::operations::Index;
 use crate::cluster::shared::Shared;
@@ -58,11 +57,6 @@ impl Store {
     fn archived_names(&self, shared: &Shared) -> Vec<String> {
         let names = self.objects.names().into_iter().map(|(_, name)| name);
         names.filter(|name| name.contains(".history/") && is_own(name, shared)).collect()
-    }
-
-    fn lose(&self, name: &str, shared: &Shared) {
-        shared.trace.line(format_args!("{} loses {name}", super::HOST));
-        self.objects.remove(BUCKET, name);
     }
 }
 
