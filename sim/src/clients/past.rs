@@ -66,8 +66,8 @@ pub async fn travel(mut client: Client, mut random: Random, options: &Options, s
                 let Some(result) = reads::rows(&mut client, &at, &query).await else { continue };
                 let mut history = shared.history();
                 let end = history.operations().index_of.range(later..).map(|(_, index)| index - 1).min();
-                // An entry gets its time from the leader's clock. If that was wrong, the client can't tell which entries
-                // come before `time`.
+                // An entry gets its time from the leader's clock. If that was wrong, the client can't tell which
+                // entries come before `time`.
                 let is_excused = clocks::may_mislead(&history, client.server(), elapsed());
                 if history.reached.tally("past: a query by time", is_excused) {
                     history.reached.note(Event::TimeTravelQueryByTime);

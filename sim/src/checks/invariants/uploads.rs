@@ -30,8 +30,8 @@ pub fn read(metadata: &BTreeMap<String, String>) -> Result<Upload, String> {
     Ok(Upload { incarnation: metadata.get("rqlite-incarnation").cloned().unwrap_or_default(), changed })
 }
 
-/// Checks the last of all `uploads`. `index` is the index of the cluster's last change, if that change must be backed up
-/// by now.
+/// Checks the last of all `uploads`. `index` is the index of the cluster's last change, if that change must be backed
+/// up by now.
 pub fn check_newest(uploads: &[Upload], index: Option<u64>) -> Result<(), String> {
     let newest = uploads.last().map_or(0, |upload| upload.changed.1);
     ensure!(

@@ -48,8 +48,8 @@ pub struct Nodes<'a> {
 pub enum Reason {
     /// A boot, a recovery with `peers.json`, or a change of SQLite.
     Operator,
-    /// A node lacks the entries before a snapshot that it has installed. If only the leader lacks them, another voter of
-    /// its quorum has them. It takes two such nodes to form a quorum without them.
+    /// A node lacks the entries before a snapshot that it has installed. If only the leader lacks them, another voter
+    /// of its quorum has them. It takes two such nodes to form a quorum without them.
     Snapshots,
     FullDisk,
     LostObject,

@@ -21,7 +21,8 @@ const CLOCK_SKEW_MAX_MS: u64 = 3_600_000;
 pub enum View {
     /// Those that nobody has touched. What they make up must be restorable.
     Certain,
-    /// Also the damaged and the cold ones, which only a reader can tell from the others. Nothing else can be restorable.
+    /// Also the damaged and the cold ones, which only a reader can tell from the others. Nothing else can be
+    /// restorable.
     Possible,
     /// Those that would be certain if the nodes had removed nothing.
     WithoutRetention,
@@ -215,8 +216,8 @@ impl Timeline {
         times.iter().copied().min().unwrap_or(0)..=times.iter().copied().max().unwrap_or(0)
     }
 
-    /// Returns the entries with which a restore to `time_ms` may end: the last command up to then, or an entry without a
-    /// command after it. Returns `None` if the restore may be refused, because it needs an object that is gone, or
+    /// Returns the entries with which a restore to `time_ms` may end: the last command up to then, or an entry without
+    /// a command after it. Returns `None` if the restore may be refused, because it needs an object that is gone, or
     /// because a wrong clock has made that time unclear.
     pub fn indexes_at(&self, time_ms: u64) -> Option<RangeInclusive<Index>> {
         let times = self.times_ms(self.roots().next()?.index);
@@ -237,8 +238,8 @@ impl Timeline {
         (is_clear && is_readable).then(|| from..=next - 1)
     }
 
-    /// Whether `time_ms` can only mean this timeline: each other one of `all` begins later, or has ended before this one
-    /// began.
+    /// Whether `time_ms` can only mean this timeline: each other one of `all` begins later, or has ended before this
+    /// one began.
     pub fn is_alone_at(&self, time_ms: u64, all: &[Self]) -> bool {
         let Root { previous, previous_end, .. } = self.first();
         let began_ms = *self.period_ms().start();

@@ -65,8 +65,8 @@ pub fn check_offers_are_true(offers: &[Offer], timelines: &[Timeline]) -> Result
     Ok(())
 }
 
-/// Checks that the `offers` have the `current` timeline up to the last change, which is at `changed`. A gap reaches from
-/// one base backup to another, so this begins with the first base backup after all losses.
+/// Checks that the `offers` have the `current` timeline up to the last change, which is at `changed`. A gap reaches
+/// from one base backup to another, so this begins with the first base backup after all losses.
 pub fn check_offers_are_complete(offers: &[Offer], current: &Timeline, changed: Index) -> Result<(), String> {
     let last_loss = current.last_loss();
     let Some(first) = current.roots().find(|root| Some(root.index) > last_loss) else { return Ok(()) };
@@ -105,8 +105,8 @@ fn indexes_in(line: &str) -> Option<RangeInclusive<Index>> {
     Some(indexes.next()??..=indexes.next()??)
 }
 
-/// Checks that `-history` has `listed` all that was certain in a timeline both `before` and `after` it ran. It may leave
-/// out a base backup that has no log around it.
+/// Checks that `-history` has `listed` all that was certain in a timeline both `before` and `after` it ran. It may
+/// leave out a base backup that has no log around it.
 pub fn check_history_is_complete(listed: &BTreeSet<Index>, [before, after]: [&Timeline; 2]) -> Result<(), String> {
     let certain = &before.points(View::Certain) & &after.points(View::Certain);
     let is_root = |index: Index| after.roots().any(|root| root.index == index);

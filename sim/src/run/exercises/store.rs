@@ -161,8 +161,8 @@ impl Exercises<'_> {
         Ok(())
     }
 
-    /// Lets the clients move to this neighbour, while the main cluster may stay on. No recovery may lack their writes, and
-    /// after a promotion none may refuse.
+    /// Lets the clients move to this neighbour, while the main cluster may stay on. No recovery may lack their writes,
+    /// and after a promotion none may refuse.
     pub async fn take_over_the_clients(&self, store: &Store, mut random: Random) -> Checked {
         let written = self.write(self.leader()).await?;
         let mut status = 0;

@@ -1,5 +1,5 @@
-//! Checks point-in-time recovery at the end of a run, in both directions. What the [ledger](crate::checks::ledger) calls
-//! restorable is listed, and can be restored. What the server lists is restorable according to the ledger.
+//! Checks point-in-time recovery at the end of a run, in both directions. What the [ledger](crate::checks::ledger)
+//! calls restorable is listed, and can be restored. What the server lists is restorable according to the ledger.
 
 use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
@@ -182,8 +182,8 @@ impl Archive<'_> {
         }
     }
 
-    /// Counts the timelines that are left, and the entries around an upgrade of SQLite that none has. No timeline may go
-    /// on after such an upgrade.
+    /// Counts the timelines that are left, and the entries around an upgrade of SQLite that none has. No timeline may
+    /// go on after such an upgrade.
     fn count_timelines(&self, own: &[Timeline]) {
         let left = Vec::from_iter(own.iter().filter(|timeline| !timeline.points(View::Possible).is_empty()));
         let is_followed = |timeline: &Timeline| left.iter().any(|next| next.first().previous == timeline.name());
