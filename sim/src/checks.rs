@@ -5,6 +5,6 @@ pub mod clocks;
 pub mod faults;
 pub mod history;
 pub mod invariants;
-pub mod liveness;
 pub mod ledger;
+pub mod liveness;
 pub mod operations;

@@ -145,7 +145,7 @@ impl Clusters {
 
     /// Compares all observations of each cluster with that cluster's model.
     pub fn judge(&self) -> Result<(), String> {
-        let has_lost = self.store.as_ref().is_some_and(|store| !store.lost().is_empty());
+        let first_loss = self.store.as_ref().and_then(|store| store.ledger().losses().map(|loss| loss.at).min());
         if self.all.borrow()[0].options.scenario.is_none() {
             let has_lag = self.all.borrow()[0].options.storage.as_ref().is_some_and(|storage| storage.lag_ms > 0);
             let stale = self.store.as_ref().map(|store| store.stale()).unwrap_or_default();
@@ -155,6 +155,7 @@ impl Clusters {
                 let before = || std::time::Duration::ZERO..at;
                 let has_rotted = all.iter().any(|it| it.history().faults.had(Trouble::WrongBytes, &machine, before()));
                 all[0].history().reached.tally("warnings: none is a false alarm", false);
+                let has_lost = first_loss.is_some_and(|lost| lost <= at);
                 let causes = warnings::Causes { has_lost, has_lag, stale: &stale, has_rotted };
                 warnings::check(&text, causes).map_err(|why| format!("{why} ({machine}, at {at:?})"))?;
             }

@@ -29,8 +29,6 @@ use crate::random::Random;
 use crate::world::log::NodeLogs;
 use archive::Archive;
 
-/// How often a healed node is asked before it counts as not answering.
-const TRIES: usize = 60;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout of requests that a node can answer without work.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -128,7 +128,6 @@ impl Standby {
 
     fn fail_soon(&self, random: &mut Random) {
         let error = random.one_of([Error::PowerCut, Error::Io, Error::NoSpace]);
-        self.machine.disturb();
         self.machine.disk.arm(Failure {
             counted: Counted::Changes,
             path: String::new(),

@@ -9,7 +9,7 @@ const DAMAGE: [&str; 2] = ["is damaged", "can't be decrypted"];
 /// The faults that justify a warning.
 #[derive(Clone, Copy, Default)]
 pub struct Causes<'a> {
-    /// The simulation has removed or corrupted objects in the object store.
+    /// The simulation has removed or corrupted an object in the object store before.
     pub has_lost: bool,
     /// The listings of the object store lag behind, so an object may seem to be missing for a moment.
     pub has_lag: bool,

@@ -74,7 +74,6 @@ impl Standby {
         let mut post = async |path| client.post(path, "", WAIT_MAX).await.is_ok_and(|answer| answer.status == 200);
         if random.chance(1, 2) {
             // If the disk fails before the promotion is durable, it must leave a standby.
-            self.machine.disturb();
             let path = "db.state".into();
             self.machine.disk.arm(Failure {
                 counted: Counted::Changes,
