@@ -260,7 +260,7 @@ impl Cluster {
         if let Some(store) = store.as_ref().filter(|_| is_drawn) {
             add("losses", store.lose_objects(random("losses"), shared).boxed_local());
             add("quota", store.lag_and_fill_up(random("quota"), shared).boxed_local());
-            add("monitoring", store.watch(client("monitoring"), options.origin, shared).boxed_local());
+            add("monitoring", store.watch(client("monitoring"), shared).boxed_local());
         }
         if let Some(store) = store.as_ref().filter(|_| options.names_points()) {
             add("names", named_points::run(client("names"), random("names"), store, shared).boxed_local());

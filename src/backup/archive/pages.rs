@@ -47,13 +47,6 @@ pub(crate) use inventory::Inventory;
 pub(crate) use root::{Object, ObjectId};
 pub(crate) use upload::{Predecessor, Request, Source, Upload};
 
-/// Returns the names of the objects that the root `name` with this `content` needs. `None`: it isn't a root, or is
-/// damaged.
-pub fn needed_objects(name: &str, content: &[u8]) -> Option<Vec<String>> {
-    let (_, root) = root::Root::decode(content, super::timelines::directory_of(name))?;
-    Some(root.objects.values().map(root::Object::name).collect())
-}
-
 /// Returns the error for work that was given up, because its task is gone.
 fn stopping() -> Error {
     objects::Error::Failed("the node is stopping".into()).into()

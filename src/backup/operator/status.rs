@@ -22,7 +22,7 @@ impl AutoBackups {
     pub fn age_of_unsaved_writes(&self) -> Duration {
         let times = self.store.observed().applied.times;
         if times.scheduled_ms == 0 {
-            // The cluster began with a takeover, or hasn't applied its first settings yet, so only an upper bound is known.
+            // The cluster hasn't raised its format version yet, so only an upper bound is known.
             return self.archiver().map_or(self.age(), |archiver| archiver.age()).unwrap_or_default();
         }
         let oldest_ms = [times.unsaved_ms, self.lost_ms()].into_iter().filter(|ms| *ms > 0).min();

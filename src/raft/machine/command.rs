@@ -254,7 +254,6 @@ impl Machine {
             self.database.raise_format_version(level)?;
             if (self.applied.format_version + 1..=level).contains(&runs::FORMAT_VERSION) {
                 self.applied.runs = Runs::before(self.applied.last_change);
-                self.applied.times.scheduled_ms = self.applied.time_ms;
                 let backed_up = self
                     .applied
                     .duties
@@ -266,6 +265,10 @@ impl Machine {
                 }
 
                 self.applied.began_with.clone_from(&self.applied.loaded_sha256);
+            }
+            // There is no schedule before format version 9, or after a takeover by release 0.5.0.
+            if self.applied.times.scheduled_ms == 0 && level >= runs::FORMAT_VERSION {
+                self.applied.times.scheduled_ms = self.applied.time_ms;
             }
             self.applied.format_version = level;
             if level >= attestation::FORMAT_VERSION_MIN {

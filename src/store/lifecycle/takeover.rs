@@ -19,7 +19,7 @@ use crate::{Error, Options, draw_id};
 use rqlite_base::format_version::OLDEST;
 use rqlite_base::world::World;
 use rqlite_peer::Hello;
-use rqlite_raft::applied::Applied;
+use rqlite_raft::applied::{Applied, Times};
 use rqlite_raft::attestation::INITIAL_DIGEST;
 use rqlite_raft::convert::log_id;
 use rqlite_raft::machine::Machine;
@@ -131,6 +131,7 @@ pub(super) fn first_state(
     let voters = nodes.iter().filter(|(_, node)| node.wants_vote).map(|(id, _)| id.clone()).collect();
     let membership = Membership::new(vec![voters], nodes).expect("each voter is a member, and there is at least one");
     let last = Some(log_id(0, index));
+    let time_ms = world.clock.now().as_millis();
     Applied {
         last_applied: last,
         last_change: last,
@@ -142,7 +143,8 @@ pub(super) fn first_state(
         began_with: origin.to_string(),
         foreign_keys: options.foreign_keys,
         foreign_keys_default: options.foreign_keys,
-        time_ms: world.clock.now().as_millis(),
+        time_ms,
+        times: Times { scheduled_ms: time_ms, unsaved_ms: time_ms, restored_ms: 0 },
         // Members that are still offline may run the previous release.
         format_version: OLDEST,
         digest: Some(INITIAL_DIGEST),

@@ -150,7 +150,7 @@ impl Schedule {
         let Offered { worker, since, .. } = self.offers.lock().get(&duty)?.clone();
         let interval = worker.interval(duty)?;
         let began_ms = match self.core.observed.get().applied.times.scheduled_ms {
-            // The cluster began with a takeover, or hasn't applied its first settings yet.
+            // The cluster hasn't raised its format version yet.
             0 => self.core.world.clock.now().as_millis().saturating_sub(since.elapsed().as_millis() as u64),
             began_ms => began_ms,
         };

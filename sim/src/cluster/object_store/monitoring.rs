@@ -14,7 +14,6 @@ use crate::checks::invariants::uploads::{self, Upload};
 use crate::checks::operations::{Index, Outcome};
 use crate::clients::http::Client;
 use crate::cluster::shared::{Phase, Shared};
-use crate::plan::options::Origin;
 use crate::world::clock;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -30,7 +29,7 @@ pub fn age_of_unsaved_writes(status: &Value) -> Option<Duration> {
 
 impl Store {
     /// Checks and records what the leader reports as backed up, until the chaos phase ends.
-    pub async fn watch(&self, mut client: Client, origin: Origin, shared: &Shared) {
+    pub async fn watch(&self, mut client: Client, shared: &Shared) {
         // The leader, the number of its process, and the last entry that was applied when that process was first seen.
         let mut watched = (String::new(), 0, 0);
         while shared.phase() < Phase::Draining {
@@ -60,9 +59,7 @@ impl Store {
             let oldest = oldest.filter(|(_, at)| *at + AGE_TOLERANCE < asked && history.starts(&leader) == starts);
             let Some(((index, applied), age)) = oldest.zip(age_of_unsaved_writes(&status)) else { continue };
             let is_true = age + AGE_TOLERANCE >= asked - applied;
-            // A cluster that has taken over the files of rqlite doesn't record the time of its oldest unsaved write.
-            let is_excused =
-                !is_true && (origin == Origin::Rqlite || clocks::may_mislead(&history, &leader, clock::elapsed()));
+            let is_excused = !is_true && clocks::may_mislead(&history, &leader, clock::elapsed());
             let result = is_true.then_some(()).ok_or_else(|| {
                 format!(
                     "uploads: at {asked:?}, {leader} calls its unsaved writes {age:?} old. But the store ends at \

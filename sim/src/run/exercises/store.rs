@@ -18,7 +18,6 @@ use crate::cluster::machine::Machine;
 use crate::cluster::object_store::monitoring::age_of_unsaved_writes;
 use crate::cluster::object_store::{NamedPoint, Store};
 use crate::cluster::recovery::recover;
-use crate::plan::options::Origin;
 use crate::random::Random;
 
 /// Time for the last requests of the nodes to reach the object store.
@@ -54,10 +53,6 @@ impl Exercises<'_> {
         }
         self.lose_an_earlier_segment(store, &mut random).await?;
         self.lose_a_part_of_the_end(store, &mut random).await?;
-        // A cluster that has taken over the files of rqlite reports the time since its last upload instead.
-        if self.options.origin == Origin::Rqlite {
-            return Ok(());
-        }
         eventually(WAIT_MAX, async || -> Checked {
             let reply = self.client_of(self.leader()).get("/status?key=auto_backups", CALL_TIMEOUT).await;
             let status = reply.ok().and_then(|answer| answer.json()).unwrap_or_default();

@@ -178,7 +178,7 @@ impl Archiver {
         timeline.reached = timeline.reached.max(watched.reached);
         let readable_from = self.readable_from(recorded).unwrap_or(u64::MAX);
         watched.position = self
-            .check_timeline(bucket, &mut timeline, readable_from, &mut watched.watch, Some(watched.position))
+            .search_timeline(bucket, &mut timeline, readable_from, &mut watched.watch, Some(watched.position))
             .await?;
         watched.reached = watched.reached.max(watched.watch.reached());
 

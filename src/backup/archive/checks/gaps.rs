@@ -181,11 +181,11 @@ impl Archiver {
         let bucket: Arc<dyn Bucket> = self.background_bucket()?.into();
         let mut timeline = view::timeline_to_check(&*bucket, self.recorded(&watch.directory)).await?;
         let readable_from = self.keeper.known().and_then(|known| self.readable_from(known.timeline()?)).unwrap_or(0);
-        self.check_timeline(&bucket, &mut timeline, readable_from, watch, older).await
+        self.search_timeline(&bucket, &mut timeline, readable_from, watch, older).await
     }
 
     /// Does what [`Self::check`] does in any `timeline`. Takes the base backups before `readable_from` out of it.
-    pub(super) async fn check_timeline(
+    pub(super) async fn search_timeline(
         &self,
         bucket: &Arc<dyn Bucket>,
         timeline: &mut Timeline,
