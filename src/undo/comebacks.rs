@@ -51,9 +51,12 @@ impl DeletedRows {
         &self.before.name
     }
 
-    /// Notes a `change` of their table. A transaction counts if it leaves one of the rows there.
+    /// Notes a `change` of their table. A transaction counts if it leaves one of the rows there, because the replay doesn't
+    /// report a DELETE of all rows. Within a narrowed range it counts if it takes one away, because it may also insert a row
+    /// that a selected write deletes.
     pub(super) fn note(&self, states: &States, write: ReplayedWrite, change: &Change) -> Result<()> {
-        for (version, sign) in Version::of(&self.before, self.before.is_virtual, change).iter().zip([-1, 1]) {
+        let signs = if write.is_in_range { [1, -1] } else { [-1, 1] };
+        for (version, sign) in Version::of(&self.before, self.before.is_virtual, change).iter().zip(signs) {
             if let Some(row) = version.as_ref().map(|version| self.find(states, version)).transpose()?.flatten() {
                 states.count_change(
                     write,
