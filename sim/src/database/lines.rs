@@ -67,9 +67,11 @@ impl Table {
 /// Returns the lines of the database. In each line, the part after the `@` is the hidden rowid.
 pub fn of(connection: &Connection) -> Result<Lines> {
     let mut reader = Reader { connection, lines: Vec::new() };
+    // A rename puts the name of a shadow table in double quotes. A dump lets the module create it, with single quotes.
     reader.add(
         "schema",
-        "SELECT tbl_name, type, name, rtrim(sql, char(10)), 0 FROM sqlite_schema WHERE name NOT GLOB 'sqlite_s*'",
+        r#"SELECT tbl_name, type, name, replace(rtrim(sql, char(10)), 'TABLE ' || quote(name), 'TABLE "' || name || '"'), 0
+           FROM sqlite_schema WHERE name NOT GLOB 'sqlite_s*'"#,
     );
     reader.add("pragma|", "SELECT *, 0 FROM pragma_user_version, pragma_application_id");
     reader.add("counter", "SELECT *, 0 FROM sqlite_sequence");
