@@ -48,6 +48,8 @@ pub struct Ledger {
     records: Vec<Record>,
     /// When the bucket was at its quota.
     pub full: Option<Range<Duration>>,
+    /// When listings have lagged behind. The last interval ends at [`Duration::MAX`] while they do.
+    lags: Vec<Range<Duration>>,
 }
 
 /// What the ledger says about an object that was written at some time.
@@ -68,6 +70,17 @@ pub struct Version<'a> {
 impl Ledger {
     pub fn note(&mut self, at: Duration, name: &str, fact: Fact) {
         self.records.push(Record { at, name: name.into(), fact });
+    }
+
+    /// Notes whether listings lag from `now` on.
+    pub fn note_lag(&mut self, now: Duration, is_lagging: bool) {
+        self.lags.iter_mut().for_each(|lag| lag.end = lag.end.min(now));
+        self.lags.extend(is_lagging.then_some(now..Duration::MAX));
+    }
+
+    /// Whether listings have lagged at some time in the `interval`.
+    pub fn has_lagged(&self, interval: Range<Duration>) -> bool {
+        self.lags.iter().any(|lag| lag.start <= interval.end && interval.start <= lag.end)
     }
 
     pub fn records(&self) -> &[Record] {

@@ -344,6 +344,7 @@ impl Store {
 
     /// Lets listings show the objects as they were this long ago.
     pub fn set_lag(&self, lag: Duration) {
+        self.ledger().note_lag(clock::elapsed(), !lag.is_zero());
         self.objects.set_listings(Listings { lag, cut_after: self.storage.cut_after });
     }
 
@@ -404,13 +405,6 @@ impl Store {
     /// Returns the names of the objects of the log archive that the simulation has removed, damaged or made cold.
     pub fn lost(&self) -> Vec<String> {
         self.ledger().losses().map(|loss| loss.name.clone()).filter(|name| name.contains(".history/")).collect()
-    }
-
-    /// Returns the names of the objects about which a node has got a stale answer.
-    pub fn stale(&self) -> Vec<String> {
-        let ledger = self.ledger();
-        let stale = ledger.records().iter().filter(|record| matches!(record.fact, Fact::Stale));
-        stale.map(|record| record.name.clone()).collect()
     }
 
     /// The names that were given, and that no client has tried to remove.

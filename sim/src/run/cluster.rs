@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 use std::rc::Rc;
+use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::{LocalBoxFuture, join_all};
@@ -14,6 +15,7 @@ use super::phases::Phases;
 use super::standby::Standby;
 use crate::checks::faults::Trouble;
 use crate::checks::invariants::{model, warnings};
+use crate::checks::ledger::Ledger;
 use crate::checks::operations::Index;
 use crate::clients::http::{Client, HTTP_PORT};
 use crate::clients::{self, balancer, elections, named_points, past, undo};
@@ -143,22 +145,25 @@ impl Clusters {
         }
     }
 
+    fn judge_warnings(&self) -> Result<(), String> {
+        let mut all: Vec<Shared> = self.all.borrow().iter().map(|it| it.shared.clone()).collect();
+        all.extend(self.standby.borrow().iter().map(|it| it.shared.clone()));
+        let (ledger, without_store) = (self.store.as_ref().map(Store::ledger), Ledger::default());
+        for Warning { machine, at, text } in self.log.warnings() {
+            let had_rot = |it: &Shared| it.history().faults.had(Trouble::WrongBytes, &machine, Duration::ZERO..at);
+            let has_rotted = all.iter().any(had_rot);
+            let is_explained = || warnings::is_explained(&text, at, ledger.as_deref().unwrap_or(&without_store));
+            let result = warnings::check(&text, has_rotted, is_explained);
+            all[0].history().reached.tally("warnings: none is a false alarm", false);
+            result.map_err(|why| format!("{why} ({machine}, at {at:?})"))?;
+        }
+        Ok(())
+    }
+
     /// Compares all observations of each cluster with that cluster's model.
     pub fn judge(&self) -> Result<(), String> {
-        let first_loss = self.store.as_ref().and_then(|store| store.ledger().losses().map(|loss| loss.at).min());
         if self.all.borrow()[0].options.scenario.is_none() {
-            let has_lag = self.all.borrow()[0].options.storage.as_ref().is_some_and(|storage| storage.lag_ms > 0);
-            let stale = self.store.as_ref().map(|store| store.stale()).unwrap_or_default();
-            let mut all: Vec<Shared> = self.all.borrow().iter().map(|it| it.shared.clone()).collect();
-            all.extend(self.standby.borrow().iter().map(|it| it.shared.clone()));
-            for Warning { machine, at, text } in self.log.warnings() {
-                let before = || std::time::Duration::ZERO..at;
-                let has_rotted = all.iter().any(|it| it.history().faults.had(Trouble::WrongBytes, &machine, before()));
-                all[0].history().reached.tally("warnings: none is a false alarm", false);
-                let has_lost = first_loss.is_some_and(|lost| lost <= at);
-                let causes = warnings::Causes { has_lost, has_lag, stale: &stale, has_rotted };
-                warnings::check(&text, causes).map_err(|why| format!("{why} ({machine}, at {at:?})"))?;
-            }
+            self.judge_warnings()?;
         }
         if let Some(Standby { shared, .. }) = self.standby.borrow().as_deref() {
             shared.history().violation().map_or(Ok(()), Err)?;

@@ -5,6 +5,7 @@
 //! disturbs the cluster. Unlike a directed test, they meet the flags, the conditions and the past that the seed has
 //! given to the cluster. No later check depends on the state in which they leave it.
 
+mod drill;
 mod members;
 mod panics;
 mod quorum;

@@ -96,7 +96,7 @@ fn the_report_of_a_loss_ends_when_the_object_is_back() {
         assert!(report(&mut node).await.0);
         assert!(node.status("auto_backups.history.gaps").await.to_string().contains(&key));
         // The newest state doesn't depend on the segment.
-        node.post("/auto-backup", Value::Null, MINUTE).await;
+        assert_eq!(node.client.post("/auto-backup", "", MINUTE).await.unwrap().status, 200);
 
         scene.objects.put(BUCKET, &key, segment.body, segment.metadata);
         work(&mut node).await;

@@ -3,24 +3,32 @@
 //!
 //! Source: `docs/guide/monitoring.md`.
 
+use std::time::Duration;
+
+use crate::checks::ledger::{Fact, Ledger, Record, content};
+use crate::checks::liveness::WAIT_MAX;
+
 /// Phrases with which nodes warn of corrupt objects in the object store.
 const DAMAGE: [&str; 2] = ["is damaged", "can't be decrypted"];
 
-/// The faults that justify a warning.
-#[derive(Clone, Copy, Default)]
-pub struct Causes<'a> {
-    /// The simulation has removed or corrupted an object in the object store before.
-    pub has_lost: bool,
-    /// The listings of the object store lag behind, so an object may seem to be missing for a moment.
-    pub has_lag: bool,
-    /// The objects about which the object store has given a stale answer. A new object is missing in such an answer.
-    pub stale: &'a [String],
-    /// The disk of the node that warns has silently corrupted a file before.
-    pub has_rotted: bool,
+/// Whether the object store has given a node reason for a `warning` of damage at the time `at`.
+///
+/// It must concern an object that was lost before, or that object's timeline. An object may also seem to be missing for a
+/// while after listings have lagged, or after a stale answer about it.
+pub fn is_explained(warning: &str, at: Duration, ledger: &Ledger) -> bool {
+    let is_missing = warning.trim_end_matches("; trying again").ends_with("is missing");
+    let recently = at.saturating_sub(WAIT_MAX);
+    let explains = |Record { at: then, name, fact }: &Record| match fact {
+        Fact::Lost(_) if name.contains(".history/") => warning.contains(content::directory(name)),
+        Fact::Lost(_) => warning.contains(name),
+        Fact::Stale => is_missing && *then >= recently && warning.contains(&format!("{name},")),
+        Fact::Written(_) | Fact::Removed => false,
+    };
+    is_missing && ledger.has_lagged(recently..at) || ledger.records().iter().filter(|it| it.at <= at).any(explains)
 }
 
-/// Checks a warning in a node's log.
-pub fn check(warning: &str, Causes { has_lost, has_lag, stale, has_rotted }: Causes<'_>) -> Result<(), String> {
+/// Checks a warning in a node's log. `has_rotted`: the disk of that node has silently corrupted a file before.
+pub fn check(warning: &str, has_rotted: bool, is_explained: impl FnOnce() -> bool) -> Result<(), String> {
     // Warnings of a corrupt database are checked elsewhere: when a node reports corruption, its `Machine` checks that
     // the disk really has some.
     let is_about_database = warning.contains("database is damaged") || warning.contains(".sqlite-wal is damaged");
@@ -29,10 +37,8 @@ pub fn check(warning: &str, Causes { has_lost, has_lag, stale, has_rotted }: Cau
     let may_be_damaged = warning.ends_with(".run is damaged") || has_rotted && warning.ends_with(".sqlite is damaged");
     let is_about_past = warning.contains("/past/") && may_be_damaged;
     let is_local = is_about_database || is_about_past;
-    let is_missing = warning.trim_end_matches("; trying again").ends_with("is missing");
-    let may_be_stale = is_missing && (has_lag || stale.iter().any(|name| warning.contains(&format!("{name},"))));
     ensure!(
-        has_lost || is_local || may_be_stale || !DAMAGE.iter().any(|damage| warning.contains(damage)),
+        is_local || !DAMAGE.iter().any(|damage| warning.contains(damage)) || is_explained(),
         "warnings: no object is lost: {warning}"
     );
     let reason = warning.split_once("it is unknown whether they were written: ").map(|(_, reason)| reason);
@@ -47,22 +53,39 @@ pub fn check(warning: &str, Causes { has_lost, has_lag, stale, has_rotted }: Cau
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::checks::ledger::Loss;
 
     #[test]
     fn a_false_alarm_is_found() {
-        let none = Causes::default();
-        let (lost, rotted) = (Causes { has_lost: true, ..none }, Causes { has_rotted: true, ..none });
-        assert!(check("a.gz is damaged", lost).is_ok() && check("a.gz is damaged", rotted).is_err());
-        assert!(check("a.gz is damaged", Causes { has_lag: true, ..none }).is_err());
+        let passes = |warning: &str, has_rotted| check(warning, has_rotted, || false).is_ok();
+        assert!(check("a.gz is damaged", false, || true).is_ok() && !passes("a.gz is damaged", true));
         let replaced = "/data/past/a.sqlite is damaged";
-        assert!(check(replaced, rotted).is_ok() && check(replaced, none).is_err());
-        assert!(check("cannot read /data/past/a.run, and a.gz is damaged", rotted).is_err());
-        let missing = |has_lag| check("the log archive is damaged: a.gz is missing", Causes { has_lag, ..none });
-        assert!(missing(true).is_ok() && missing(false).is_err());
-        let denied = "the log archive is damaged: a.gz, with the log from entry 7 on, is missing; trying again";
-        let after_stale = |name: &str| check(denied, Causes { stale: &[name.into()], ..none });
-        assert!(after_stale("a.gz").is_ok() && after_stale("b.gz").is_err());
-        let unknown = |reason| check(&format!("it is unknown whether they were written: {reason}"), lost);
-        assert!(unknown("EOF").is_ok() && unknown("store not ready").is_err());
+        assert!(passes(replaced, true) && !passes(replaced, false));
+        assert!(!passes("cannot read /data/past/a.run, and a.gz is damaged", true));
+        let unknown = |reason| passes(&format!("it is unknown whether they were written: {reason}"), false);
+        assert!(unknown("EOF") && !unknown("store not ready"));
+    }
+
+    #[test]
+    fn a_fault_explains_only_warnings_about_its_object_and_its_time() {
+        let mut ledger = Ledger::default();
+        let second = Duration::from_secs;
+        ledger.note(second(10), "db.history/c/t/log/1.gz", Fact::Lost(Loss::Removed));
+        ledger.note(second(10), "a.gz", Fact::Stale);
+        ledger.note_lag(second(300), true);
+        ledger.note_lag(second(310), false);
+        for (warning, at, want) in [
+            ("db.history/c/t/log/2.gz is damaged", 500, true),
+            ("db.history/c/t/log/1.gz is damaged", 9, false),
+            ("db.history/c/u/log/1.gz is damaged", 11, false),
+            ("a.gz, with the log from entry 7 on, is missing; trying again", 11, true),
+            ("a.gz, with the log from entry 7 on, is missing", 200, false),
+            ("b.gz, with the log from entry 7 on, is missing", 11, false),
+            ("b.gz is missing", 320, true),
+            ("b.gz is damaged", 305, false),
+            ("b.gz is missing", 500, false),
+        ] {
+            assert_eq!(is_explained(warning, second(at), &ledger), want, "{warning} at {at}");
+        }
     }
 }

@@ -152,7 +152,21 @@ impl Exercises<'_> {
             Ok(()) => self.note(Event::NewestStateRecovered),
             Err(why) => return Err(format!("recovery: the newest state is refused: {why}")),
         }
-        self.recover_without_the_end(store, random).await;
+        let mut for_drills = random.fork("drills");
+        let has_drills = has_archive && for_drills.chance(1, 3);
+        if has_drills {
+            self.check_drill(store, written, true, &mut for_drills).await;
+        }
+        let recorded = store.recorded_index(self.shared);
+        if has_drills && for_drills.chance(1, 2) {
+            store.remove_pages(self.shared);
+        } else {
+            self.recover_without_the_end(store, recorded, random).await;
+        }
+        if has_drills {
+            let written = self.shared.history().operations().last_index(recorded);
+            self.check_drill(store, written, false, &mut for_drills).await;
+        }
         Ok(())
     }
 
@@ -267,8 +281,7 @@ impl Exercises<'_> {
 
     /// Removes the newest objects. A recovery must then be refused, or still reach what the manifest records. Only the
     /// loss of the log segments after that can't be detected.
-    async fn recover_without_the_end(&self, store: &Store, random: &mut Random) {
-        let recorded = store.recorded_index(self.shared);
+    async fn recover_without_the_end(&self, store: &Store, recorded: Index, random: &mut Random) {
         let lost_entries = random.below(recorded + 1) / random.one_of([1, 4, 16]);
         store.remove_from(recorded - lost_entries, self.shared);
         if self.recover_newest(recorded, "recovery: the state without the newest objects", random).await.is_err() {
