@@ -3,15 +3,17 @@
 //! No state shows such a *comeback*, but the second deletion may have been meant. A replay notes it like a
 //! [rewritten](super::rewrites) value.
 
+use rusqlite::types::ValueRef;
 use rusqlite::{OptionalExtension, params_from_iter};
 
 use super::fate::Fate;
 use super::pairs::{Pair, Way};
-use super::rewrites::{Count, ReplayedWrite, identity_by_key};
-use super::schema::Table;
-use super::states::States;
+use super::rewrites::{Count, ReplayedWrite, identity_by_key, identity_by_values};
+use super::schema::{Table, column};
+use super::states::{Deletions, States};
 use super::version::{Version, is_same};
 use super::{Planner, Result, all, list};
+use rqlite_base::sql::literal;
 use rqlite_db::changes::Change;
 
 /// The rows that the undo would insert into one table.
@@ -20,6 +22,10 @@ pub(super) struct DeletedRows {
     /// The statements that find one of them by its key and, if it has none, by its values.
     by_key: String,
     by_values: Option<String>,
+    /// The unique columns, each with the statement that finds a row by its text or blob there.
+    by_unique: Vec<(String, String)>,
+    /// Whether `REPLACE` can remove a row whose key no other row takes.
+    can_be_replaced: bool,
 }
 
 impl DeletedRows {
@@ -36,19 +42,34 @@ impl DeletedRows {
             false => pair.after.as_ref().map_or(Ok("TRUE".into()), |after| states.is_among_the_last(after, now))?,
         };
         let key = if before.key.is_empty() { &before.place } else { &before.key };
-        let by_key = format!(
-            "SELECT {},{may_be_reused},{} FROM {path} n CROSS JOIN main.change w ON {} WHERE {} AND {is_restored}",
-            identity_by_key(&label),
-            list(before.values("n")),
-            before.is_noted("n", "w.b"),
-            all(key.iter().map(|part| format!("{}=?", part.collated("n")))),
-        );
+        let finder = |may_be_reused: &str, condition: String| {
+            format!(
+                "SELECT {},{may_be_reused},{} FROM {path} n CROSS JOIN main.change w ON {} WHERE {condition} AND {is_restored}",
+                identity(before, &label),
+                list(before.values("n")),
+                before.is_noted("n", "w.b"),
+            )
+        };
+        let by_key = finder(&may_be_reused, all(key.iter().map(|part| format!("{}=?", part.collated("n")))));
+        let mut unique = states.unique_columns(before.state, &before.name)?;
+        unique.retain(|name| key.iter().all(|part| part.name != *name));
+        let by_unique = Vec::from_iter(unique.into_iter().map(|name| {
+            let sql = finder("FALSE", format!("{}=?1 AND typeof(?1) IN ('text','blob')", column("n", &name)));
+            (name, sql)
+        }));
+        let indexes = format!("pragma_index_list({},'{}')", literal(&now.name), now.state);
+        let can_be_replaced = states.exists(&format!("{indexes} WHERE \"unique\" AND origin<>'pk'"))?;
         let by_values = before.hides_rowid.then(|| states.finder_by_values(before, &label, "w.b", &is_restored));
-        Ok(Some(Self { before: before.clone(), by_key, by_values: by_values.transpose()? }))
+        Ok(Some(Self { before: before.clone(), by_key, by_values: by_values.transpose()?, by_unique, can_be_replaced }))
     }
 
     pub(super) fn table(&self) -> &str {
         &self.before.name
+    }
+
+    /// Whether a later write may have taken one of the rows away again.
+    pub(super) fn may_have_come_back(&self, deletions: Deletions) -> bool {
+        self.can_be_replaced || deletions.since.may_contain(self.table())
     }
 
     /// Notes a `change` of their table. A transaction counts if it leaves one of the rows there, because the replay doesn't
@@ -69,17 +90,33 @@ impl DeletedRows {
         Ok(())
     }
 
-    /// Returns the identity of the deleted row of which this is a `version`. A rowid that SQLite may have given to a new
-    /// row doesn't tell that, so the values must be the same too.
+    /// Returns the identity of the deleted row of which this is a `version`: one with its key, or with a unique text of it.
     fn find(&self, states: &States, version: &Version<'_>) -> Result<Option<Vec<u8>>> {
-        if let Some(sql) = self.by_values.as_ref().filter(|_| version.is_anonymous) {
-            let mut finder = states.connection.raw.prepare_cached(sql)?;
-            return Ok(finder
-                .query_row(params_from_iter(version.values_in(&self.before)), |row| row.get(0))
-                .optional()?);
+        let mut found = match self.by_values.as_ref().filter(|_| version.is_anonymous) {
+            Some(sql) => {
+                let values = params_from_iter(version.values_in(&self.before));
+                states.connection.raw.prepare_cached(sql)?.query_row(values, |row| row.get(0)).optional()?
+            }
+            None => self.find_with(states, &self.by_key, &version.key, version)?,
+        };
+        for (name, sql) in &self.by_unique {
+            if let Some(value) = version.value(name).filter(|_| found.is_none()) {
+                found = self.find_with(states, sql, &[value], version)?;
+            }
         }
-        let mut finder = states.connection.raw.prepare_cached(&self.by_key)?;
-        let found = finder.query_row(params_from_iter(version.key.iter().copied()), |row| {
+        Ok(found)
+    }
+
+    /// A rowid that SQLite may have given to a new row identifies nothing, so the values must be the same too.
+    fn find_with(
+        &self,
+        states: &States,
+        sql: &str,
+        key: &[ValueRef<'_>],
+        version: &Version<'_>,
+    ) -> Result<Option<Vec<u8>>> {
+        let mut finder = states.connection.raw.prepare_cached(sql)?;
+        let found = finder.query_row(params_from_iter(key.iter().copied()), |row| {
             let may_be_reused: bool = row.get(1)?;
             let differs = |(at, name): (usize, &String)| {
                 version.value(name).is_some_and(|value| !is_same(value, row.get_ref_unwrap(2 + at)))
@@ -119,4 +156,14 @@ fn watched_versions(pair: &Pair) -> Option<(&Table, &Table)> {
 /// with the same values.
 fn labelled(table: &Table) -> Table {
     Table { name: format!("deleted from {}", table.name), ..table.clone() }
+}
+
+/// Returns the expression that identifies the row `n` of `table` in the table `label`.
+fn identity(table: &Table, label: &Table) -> String {
+    format!(
+        "iif({},{},{})",
+        table.is_anonymous("n"),
+        identity_by_values(label, table.values("n")),
+        identity_by_key(label)
+    )
 }

@@ -52,27 +52,30 @@ impl WatchedTable {
         }
     }
 
-    /// Notes that `write` gives this table's name to the table `copy`, or to a new table. It thus changes each value that
-    /// the other table lacks.
+    /// Notes that `write` gives this table's name to the table `copy`, or to a new table. It thus takes away each value
+    /// that the other table lacks, unless the same transaction goes on to insert it.
     pub(super) fn note_replacement(&self, states: &States, write: ReplayedWrite, copy: Option<&str>) -> Result<()> {
         let Self { now, is_reverted, .. } = self;
-        let note_missing = |row: String, name: &str, condition: String| {
+        let note_missing = |row: String, name: &str, count: i64, condition: String| {
             let sql = format!(
-                "REPLACE INTO {LATER}.changed SELECT {row},?1,?2,FALSE,1 FROM main.change w CROSS JOIN {} n ON {} \
+                "INSERT INTO {LATER}.changed SELECT {row},?1,?2,FALSE,{count} FROM main.change w CROSS JOIN {} n ON {} \
                  WHERE {is_reverted} AND {condition} \
-                 AND NOT EXISTS(SELECT 1 FROM {LATER}.copied c WHERE c.copy=?3 AND c.row={row} AND c.name=?1)",
+                 AND NOT EXISTS(SELECT 1 FROM {LATER}.copied c WHERE c.copy=?3 AND c.row={row} AND c.name=?1) \
+                 ON CONFLICT DO UPDATE SET count=count+{count}",
                 now.path(),
                 now.is_at("n", "w.n")
             );
             states.connection.raw.execute(&sql, params![name, write.number, copy])
         };
+        // The signs are those with which `note_stored` counts a deletion.
         let is_anonymous = now.is_anonymous("n");
-        note_missing(identity_by_values(now, now.values("n")), "", is_anonymous.clone())?;
+        note_missing(identity_by_values(now, now.values("n")), "", 1, is_anonymous.clone())?;
         for (name, letter) in now.columns.iter().zip(&self.letters) {
             let goes_back = letter.map_or("FALSE".into(), |at| format!("substr(w.cells,{},1)='b'", at + 1));
             note_missing(
                 identity_by_key(now),
                 name,
+                -1,
                 format!("NOT {is_anonymous} AND (w.cells IS NULL OR {goes_back})"),
             )?;
         }

@@ -25,7 +25,10 @@ impl<'a> Version<'a> {
                 |key: &[KeyColumn]| Vec::from_iter(key.iter().map(|it| row.value(&it.name).unwrap_or(ValueRef::Null)));
             let key = parts(&table.key);
             let is_keyed = !key.is_empty() && !key.contains(&ValueRef::Null);
-            let place = if table.has_rowid { vec![ValueRef::Integer(rowid)] } else { parts(&table.place) };
+            // In a copy of the table, the column for the rowid may be an ordinary one.
+            let alias = row.value(&table.place[0].name).filter(|_| !is_virtual && !table.hides_rowid);
+            let place =
+                if table.has_rowid { vec![alias.unwrap_or(ValueRef::Integer(rowid))] } else { parts(&table.place) };
             Self {
                 key: if is_keyed { key } else { place },
                 is_keyed,

@@ -78,7 +78,7 @@ impl Watched {
 
     /// Whether later writes may have done something that the states don't show.
     pub fn needs_replay(&self, deletions: Deletions) -> bool {
-        let may_have_come_back = |rows: &DeletedRows| deletions.since.may_contain(rows.table());
+        let may_have_come_back = |rows: &DeletedRows| rows.may_have_come_back(deletions);
         !self.tables.is_empty() || !self.indexes.is_empty() || self.deleted.iter().any(may_have_come_back)
     }
 

@@ -165,6 +165,11 @@ fn a_value_is_followed_into_the_tables_that_replace_its_table() {
             "CREATE TABLE n({columns}); INSERT INTO n SELECT {values} FROM t; DROP TABLE t; ALTER TABLE n RENAME TO t"
         )
     };
+    let rename_first = |columns: &str, values: &str| {
+        format!(
+            "BEGIN; ALTER TABLE t RENAME TO o; CREATE TABLE t({columns}); INSERT INTO t SELECT {values} FROM o; DROP TABLE o; COMMIT"
+        )
+    };
     let renamed = rebuild("id INTEGER PRIMARY KEY, x", "*") + "; UPDATE t SET x = 5; UPDATE t SET x = 9";
     let without_row = rebuild(keyed, "id + 5, v");
     // The columns, the writes after the mistake, and whether its undo has a conflict.
@@ -174,6 +179,10 @@ fn a_value_is_followed_into_the_tables_that_replace_its_table() {
         (keyed, [rebuild(keyed, "id, iif(id = 3, 7, v)"), rebuild(keyed, "*")], false),
         (keyed, [rebuild(keyed, "id, v * 100"), rebuild(keyed, "id, v / 100")], true),
         (keyless, [rebuild(keyless, "id, v * 100"), rebuild(keyless, "id, v / 100")], true),
+        (keyed, [rename_first(keyed, "*"), rename_first(keyed, "*")], false),
+        (keyless, [rename_first(keyless, "*"), rebuild(keyless, "*")], false),
+        (keyed, [rename_first(keyed, "id, v * 100"), rename_first(keyed, "id, v / 100")], true),
+        (keyed, [rebuild(keyed, "*").replacen(");", ") WITHOUT ROWID;", 1), rebuild(keyed, "*")], false),
         (keyed, [renamed, rebuild(keyed, "*")], true),
         (keyed, [without_row, rebuild(keyed, "id - 5, v")], true),
         (keyed, ["DROP TABLE t".into(), "ALTER TABLE other RENAME TO t".into()], true),
@@ -199,6 +208,7 @@ fn a_deleted_row_that_others_have_inserted_and_deleted_again_stays_deleted() {
     let (reusing, counting) =
         ("TABLE t(id INTEGER PRIMARY KEY, v)", "TABLE t(id INTEGER PRIMARY KEY AUTOINCREMENT, v)");
     let (natural, keyless) = ("TABLE t(id PRIMARY KEY, v)", "TABLE t(id, v)");
+    let unique = "TABLE t(id INTEGER PRIMARY KEY, v, name UNIQUE)";
     let comeback = |id: u8, v: u8| format!("INSERT INTO t VALUES({id}, {v}); DELETE FROM t WHERE id = {id}");
     // The table, the deleted row, the later writes, and whether the undo has a conflict.
     let histories = [
@@ -210,14 +220,25 @@ fn a_deleted_row_that_others_have_inserted_and_deleted_again_stays_deleted() {
         (keyless, 2, comeback(2, 0), true),
         ("VIRTUAL TABLE t USING fts5(id, v)", 2, comeback(2, 0), true),
         (natural, 2, "INSERT INTO t VALUES(2, 0); DELETE FROM t".into(), true),
+        (
+            unique,
+            2,
+            "INSERT INTO t VALUES(2, 0, 'b'); REPLACE INTO t VALUES(3, 0, 'b'); UPDATE t SET name = id".into(),
+            true,
+        ),
+        (unique, 2, "INSERT INTO t VALUES(7, 5, 'b'); DELETE FROM t WHERE id = 7".into(), true),
         // Another row has only got the same number.
+        (unique, 2, "INSERT INTO t VALUES(2, 0, 'c'); DELETE FROM t WHERE id = 2".into(), false),
         (reusing, 2, comeback(2, 5), false),
         (keyless, 2, comeback(2, 5), false),
         (natural, 2, comeback(3, 0), false),
         (natural, 2, format!("BEGIN; {}; COMMIT", comeback(2, 0)), false),
     ];
     for (table, id, later, is_conflict) in histories {
-        node.execute(&format!("DROP TABLE IF EXISTS t; CREATE {table}; INSERT INTO t VALUES(1, 0), (2, 0)"));
+        node.execute(&format!("DROP TABLE IF EXISTS t; CREATE {table}; INSERT INTO t(id, v) VALUES(1, 0), (2, 0)"));
+        if table == unique {
+            node.execute("UPDATE t SET name = char(96 + id)");
+        }
         let write = mistake(&node, &format!("DELETE FROM t WHERE id = {id}"));
         node.execute(&later);
         let undone = restore(&node, &format!("write={write}"));
