@@ -76,10 +76,15 @@ impl Presence {
 
 /// Asks for objects by their names.
 async fn look_up(bucket: &dyn Bucket, names: &[String]) -> Result<Vec<Presence>, Error> {
-    let found = match bucket.head_all(names).await {
-        Err(error @ objects::Error::Forbidden(_)) => return Ok(vec![Presence::Forbidden(error); names.len()]),
-        found => found?,
-    };
+    // A store that is a directory answers only for one of its subdirectories at a time.
+    let groups = Vec::from_iter(names.chunk_by(|one, next| objects::split(one).0 == objects::split(next).0));
+    let mut found = Vec::new();
+    for group in groups {
+        match bucket.head_all(group).await {
+            Err(error @ objects::Error::Forbidden(_)) => return Ok(vec![Presence::Forbidden(error); names.len()]),
+            answers => found.extend(answers?),
+        }
+    }
     Ok(names
         .iter()
         .zip(found)
@@ -211,5 +216,30 @@ impl Object {
 
     pub(crate) fn missing(&self) -> Error {
         Error::Damaged(format!("{}, with pages of a base backup, is missing", self.name()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rqlite_base::world::Open;
+    use rqlite_objects::folder::Folder;
+    use rqlite_os as os;
+
+    #[tokio::test]
+    async fn a_lost_first_root_is_told_from_a_moved_one_in_a_directory() {
+        let root = tempfile::tempdir().unwrap();
+        let world = os::world();
+        let bucket = Folder::open(&world, root.path());
+        let file = format!("{:020}.1.1.root.gz", 5);
+        let found = Timeline::new("h/c/t/");
+        let mut recorded = found.clone();
+        recorded.add_name(&format!("base/{file}"));
+        assert_eq!(lost_beginning(&bucket, &found, &recorded).await.unwrap(), recorded.bases);
+
+        let kept = root.path().join("h/c/t/kept");
+        world.disk.create_dir(&kept).unwrap();
+        world.disk.open(&kept.join(file), Open::CreateNew).unwrap();
+        assert!(lost_beginning(&bucket, &found, &recorded).await.unwrap().is_empty());
     }
 }
