@@ -106,6 +106,24 @@ fn the_report_of_a_loss_ends_when_the_object_is_back() {
 }
 
 #[test]
+fn a_segment_that_was_cut_before_the_leader_saw_it_is_reported() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let (mut node, timeline) = recovered(&scene, "7d").await;
+        node.stop().await;
+        sleep(MINUTE).await;
+        // Counting the segments reads the last two.
+        let key = objects(&scene, &timeline, "log/").into_iter().nth_back(2).unwrap();
+        let segment = scene.objects.get(BUCKET, &key).unwrap();
+        scene.objects.put(BUCKET, &key, segment.body[..segment.body.len() - 4].to_vec(), segment.metadata);
+        node.start().await;
+        work(&mut node).await;
+        let (has_problem, store) = report(&mut node).await;
+        assert!(has_problem && store["gaps"][0].is_object(), "{store}");
+        assert!(node.status("auto_backups.history.gaps").await.to_string().contains(&key));
+    });
+}
+
+#[test]
 fn what_retention_removes_is_no_loss() {
     script::with_store(SEEDS, async |scene: Scene| {
         let (mut node, timeline) = recovered(&scene, "1m").await;

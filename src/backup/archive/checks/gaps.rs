@@ -350,9 +350,12 @@ impl Archiver {
             }
         }
         // Counting the segments is quicker than reading them. For older spans that this leader sees for the first time,
-        // counting is enough.
+        // counting is enough, unless somebody has changed a segment.
         let counted = span.count(bucket).await?;
-        if counted.gap.is_some() || before.is_none() && !is_newest { Ok(counted) } else { span.read(bucket, 0).await }
+        if counted.gap.is_some() || before.is_none() && !is_newest && !span.has_spoiled_segment(&**bucket).await? {
+            return Ok(counted);
+        }
+        span.read(bucket, 0).await
     }
 }
 

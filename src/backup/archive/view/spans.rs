@@ -5,6 +5,7 @@
 //! into the header of each segment. If the numbers of two segments differ by as much as their positions in the listing,
 //! no segment is missing between them.
 
+use std::cmp::Reverse;
 use std::pin::Pin;
 use std::sync::Arc;
 
@@ -12,11 +13,15 @@ use futures::{StreamExt, stream};
 
 use crate::access::unpack::Error;
 use crate::archive::restoring::prefetch::Prefetch;
-use crate::archive::timelines::{self, Indexed, LastEntry, Segments, Timeline};
+use crate::archive::timelines::{self, Indexed, LastEntry, SegmentReader, Segments, Timeline};
 use crate::archive::view;
 use rqlite_db::command::is_archived_as_base;
 use rqlite_objects::{self as objects, Bucket};
 use rqlite_store::archive::Archived;
+
+/// Number of segments of a span that are read because they seem to have been changed. In a copy of a store, any may seem
+/// so.
+const REWRITTEN_READ_MAX: usize = 4;
 
 /// The spans of a timeline, oldest first. Only one of them is in memory.
 pub(crate) struct Spans<'a> {
@@ -109,6 +114,24 @@ impl Span<'_> {
         // Reading starts one segment before `good`. If the segment `good` turns out to be damaged, the one before it is
         // the end.
         self.read(bucket, good).await
+    }
+
+    /// Whether somebody has changed a segment since its upload, so that it can't be read. Segments are uploaded in their
+    /// order, so the listing shows such a one as newer than the next. [`Self::count`] reads the last one anyway.
+    pub(crate) async fn has_spoiled_segment(&self, bucket: &dyn Bucket) -> Result<bool, Error> {
+        let pairs = self.segments.windows(2);
+        let mut rewritten = Vec::from_iter(
+            pairs.filter(|pair| pair[0].object.written > pair[1].object.written).map(|pair| &pair[0].object),
+        );
+        rewritten.sort_by_key(|segment| Reverse(segment.written));
+        rewritten.truncate(REWRITTEN_READ_MAX);
+        for segment in rewritten {
+            match async { SegmentReader::open(bucket, &segment.name).await?.last(None).await }.await {
+                Err(error) if error.affects_one_object() => return Ok(true),
+                read => _ = read?,
+            }
+        }
+        Ok(false)
     }
 
     /// Finds a segment that is missing or damaged, by reading the segments. The first `sound` segments are known to be
