@@ -39,6 +39,12 @@ const PASSED_OVER_MAX: usize = 48;
 /// Number of base backups whose headers are read concurrently.
 const BATCH_SIZE: usize = 16;
 
+/// Follows the list of what the archive has, if a time after all of it was asked for.
+const AFTER_THE_END: &str = "\nNothing in the store shows that the database has stayed the same until that time. Either \
+    writes aren't uploaded, or no leader has noted that there were none. A leader does so about once a minute, but only \
+    if its cluster owns the full backups; after a crash, the recovered cluster waits some minutes for these. Choose the \
+    end that is listed, or `latest` for the newest state in the store";
+
 /// Finds the timeline that has the recovery point. Fails if one of the `unreadable` timelines may cover the same time.
 fn choose<'a>(
     ranges: &'a [Range],
@@ -62,9 +68,14 @@ fn choose<'a>(
     match &ranges::meant(ranges, point)[..] {
         [range] => Ok(range),
         [] if all.is_empty() => Err(RestoreError::NotFound(format!("there is no log archive that can be read{why}"))),
-        [] => Err(RestoreError::NotFound(format!(
-            "the log archive doesn't have this recovery point. It has:\n{all}{why}"
-        ))),
+        [] => {
+            let is_after =
+                matches!(point, RecoveryPoint::Time { time, .. } if ranges.iter().all(|range| range.last.time < *time));
+            let advice = if is_after { AFTER_THE_END } else { "" };
+            Err(RestoreError::NotFound(format!(
+                "the log archive doesn't have this recovery point. It has:\n{all}{why}{advice}"
+            )))
+        }
         found => Err(RestoreError::Ambiguous(format!(
             "this recovery point may refer to several timelines; choose one, as in TIMELINE/TIME or TIMELINE/INDEX:\n{}",
             describe(found)
@@ -645,6 +656,18 @@ mod tests {
         assert!(matches!(choose(&[], &[], &wanted), Err(RestoreError::NotFound(_))));
         assert!(matches!(unread(Error::Store(objects::Error::Missing("x".into()))), RestoreError::Removed(_)));
         assert!(matches!(unread(Error::Damaged("x".into())), RestoreError::Read(Error::Damaged(_))));
+    }
+
+    #[test]
+    fn a_time_after_the_end_is_refused_with_the_next_step() {
+        let [first, last] = [10, 20].map(|index| DatedEntry { index, time: UnixTime::from_secs(index) });
+        let (timeline, base) = (Timeline::new("h/c/a/"), BaseBackup::default());
+        let ranges = [Range { timeline, first, last, base, proved: None, damage: None }];
+        for (second, want) in [(9, false), (21, true)] {
+            let point = RecoveryPoint::Time { timeline: None, time: UnixTime::from_secs(second) };
+            let why = choose(&ranges, &[], &point).unwrap_err().to_string();
+            assert_eq!(why.ends_with(AFTER_THE_END), want, "{why}");
+        }
     }
 
     /// A wrong clock never makes a restore begin with a base backup that contains later writes.
