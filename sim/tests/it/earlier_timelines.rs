@@ -114,7 +114,7 @@ fn a_segment_that_was_cut_before_the_leader_saw_it_is_reported() {
         // Counting the segments reads the last two.
         let key = objects(&scene, &timeline, "log/").into_iter().nth_back(2).unwrap();
         let segment = scene.objects.get(BUCKET, &key).unwrap();
-        scene.objects.put(BUCKET, &key, segment.body[..segment.body.len() - 4].to_vec(), segment.metadata);
+        scene.objects.put(BUCKET, &key, segment.body[..segment.body.len() / 2].to_vec(), segment.metadata);
         node.start().await;
         work(&mut node).await;
         let (has_problem, store) = report(&mut node).await;

@@ -93,7 +93,9 @@ fn a_gap_is_left_out_and_an_outage_is_named() {
         assert_eq!([&ranges[0]["to"]["time"], &ranges[1]["from"]["time"]], [&gap["from"], &gap["to"]]);
         assert!(ranges[0]["to"]["at"].as_str().unwrap().ends_with(&format!("/{}", bases[1])), "{ranges}");
         for end in [&ranges[0]["from"], &ranges[0]["to"], &ranges[1]["from"]] {
-            assert!(node.rows.starts_with(&scene.restored(NAME, &json!({"at": end["at"]})).await));
+            for at in [&end["at"], &end["time"]] {
+                assert!(node.rows.starts_with(&scene.restored(NAME, &json!({"at": at})).await), "{at}");
+            }
         }
         assert_eq!(scene.restored(NAME, &json!({"at": ranges[1]["to"]["at"]})).await, node.rows);
 
@@ -103,6 +105,50 @@ fn a_gap_is_left_out_and_an_outage_is_named() {
         let store = &overview(&mut node, Value::is_object).await["store"];
         assert!(store["error"] != "" && store["ranges"] == json!([]), "{store}");
         assert!(store["unsaved_seconds"].as_f64() >= Some(60.0), "{store}");
+    });
+}
+
+/// Returns the number of rows that a time-travel query finds `at` a recovery point.
+async fn count_at(node: &mut Node, at: &Value) -> u64 {
+    let path = format!("/db/query?at={}&q=SELECT%20count(*)%20FROM%20t", at.as_str().unwrap());
+    let answer = node.wait_for(&path, async |client| script::page(client, &path).await).await;
+    answer["results"][0]["values"][0][0].as_u64().unwrap_or_else(|| panic!("{at}: {answer}"))
+}
+
+#[test]
+fn the_bounds_around_lost_pages_can_be_queried_at_the_first_attempt() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let mut first = scene.start("first", settings(&scene), BACKUP, 0).await;
+        write_until_base(&scene, &mut first, 4).await;
+        first.wait_for_archive().await;
+        first.stop().await;
+        let added = format!("/pages/{:020}", scene.bases()[1]);
+        for (bucket, key) in scene.objects.names().iter().filter(|(_, key)| key.contains(&added)) {
+            scene.objects.remove(bucket, key);
+        }
+        // A recovered node has none of the lost pages in its own files.
+        let mut second = scene.start("second", settings(&scene), RECOVER, 0).await;
+        second.wait_for_rows(&first.rows).await;
+        let found = overview(&mut second, |found| found["store"]["gaps"][0].is_object()).await;
+        for bound in ["from", "to"].map(|bound| &found["store"]["ranges"][0][bound]) {
+            assert_eq!(count_at(&mut second, &bound["at"]).await, count_at(&mut second, &bound["time"]).await);
+        }
+    });
+}
+
+#[test]
+fn the_listed_end_is_one_state_while_writes_are_unsaved() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let mut node = scene.start("first", settings(&scene), BACKUP, 0).await;
+        node.write().await;
+        overview(&mut node, is_saved).await;
+        for _ in 0..10 {
+            sleep(Duration::from_millis(300)).await;
+            node.write().await;
+            let found = overview(&mut node, |found| found["store"]["ranges"][0].is_object()).await;
+            let end = &found["store"]["ranges"][0]["to"];
+            assert_eq!(count_at(&mut node, &end["at"]).await, count_at(&mut node, &end["time"]).await, "{end}");
+        }
     });
 }
 

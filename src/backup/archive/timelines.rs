@@ -127,6 +127,15 @@ pub(crate) struct BaseTimes {
     pub latest: UnixTime,
 }
 
+impl BaseTimes {
+    /// Returns the first time that can be restored from the base backup, in a timeline that reaches to `end`. It may
+    /// contain entries that are dated later than itself, because the previous leader's clock was ahead, so the latest
+    /// time counts. A time after `end` is certainly wrong, and is ignored.
+    pub(crate) fn first(self, end: UnixTime) -> UnixTime {
+        if self.latest <= end { self.time.max(self.latest) } else { self.time }
+    }
+}
+
 /// Returns the times in the name of a root, or `None` if `name` isn't the name of a root.
 pub(crate) fn times(name: &str) -> Option<BaseTimes> {
     let (time, latest) = objects::split(name).1.strip_suffix(".root.gz")?.split_once('.')?.1.split_once('.')?;

@@ -21,10 +21,11 @@ pub(crate) mod survey;
 pub(crate) mod tail;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use futures::TryStreamExt;
 use futures::future::ready;
+use futures::{StreamExt, TryStreamExt};
 
 use super::pages::root::{Object, ObjectId};
 use super::timelines::{self, Indexed, Timeline};
@@ -78,7 +79,7 @@ impl Presence {
 async fn look_up(bucket: &dyn Bucket, names: &[String]) -> Result<Vec<Presence>, Error> {
     // A store that is a directory answers only for one of its subdirectories at a time.
     let groups = Vec::from_iter(names.chunk_by(|one, next| objects::split(one).0 == objects::split(next).0));
-    let mut found = Vec::new();
+    let mut found: Vec<Option<objects::ObjectInfo>> = Vec::new();
     for group in groups {
         match bucket.head_all(group).await {
             Err(error @ objects::Error::Forbidden(_)) => return Ok(vec![Presence::Forbidden(error); names.len()]),
@@ -166,8 +167,9 @@ pub(crate) async fn pages(bucket: &dyn Bucket, needed: Vec<&Object>) -> Result<B
         let ids: Vec<ObjectId> =
             needed.iter().filter(|object| *object.directory == *directory).map(|object| object.id).collect();
         let oldest = ids.iter().map(|id| id.index).min().unwrap_or(0);
+        let newest = ids.iter().map(|id| id.index).max().unwrap_or(0);
         found.extend(
-            list_objects(bucket, directory, oldest)
+            list_added(bucket, directory, oldest..=newest)
                 .await?
                 .into_iter()
                 .map(|(id, object)| (id, Presence::listed(object))),
@@ -187,13 +189,24 @@ pub(crate) async fn list_objects(
     directory: &str,
     index: u64,
 ) -> Result<BTreeMap<ObjectId, ListedObject>, Error> {
+    list_added(bucket, directory, index..=u64::MAX).await
+}
+
+/// Does the same for the base backups at these `indexes`.
+async fn list_added(
+    bucket: &dyn Bucket,
+    directory: &str,
+    indexes: RangeInclusive<u64>,
+) -> Result<BTreeMap<ObjectId, ListedObject>, Error> {
+    let (first, last) = indexes.into_inner();
     let pages = format!("{directory}pages/");
-    let listing = bucket.list_under(&pages, &format!("{pages}{index:020}"));
+    let listing = bucket.list_under(&pages, &format!("{pages}{first:020}"));
     let identify = |listed: ListedObject| {
         let id = ObjectId::parse(&listed.name).filter(|(found, _)| *found == directory).map(|(_, id)| id);
         ready(Ok(id.map(|id| (id, listed))))
     };
-    Ok(listing.try_filter_map(identify).try_collect().await?)
+    let added = listing.try_filter_map(identify).try_take_while(move |(id, _)| ready(Ok(id.index <= last))).boxed();
+    Ok(added.try_collect().await?)
 }
 
 impl Object {

@@ -1,8 +1,8 @@
 //! What `GET /backups` says about the object store: what can be restored from it, and when that was last checked.
 //!
 //! Any node can answer, because the facts are in the store and in the replicated state. The answer costs a few requests
-//! for each timeline, however long that is. So at most its last log segment is read, and the gaps are those that the
-//! leader's [search](crate::archive::checks::gaps) has recorded.
+//! for each timeline, however long that is. So it reads a log segment only where a range ends, and the gaps are those that
+//! the leader's [search](crate::archive::checks::gaps) has recorded.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -59,6 +59,14 @@ pub struct Extent {
     pub to: DatedEntry,
 }
 
+/// A base backup, at which a timeline may be divided.
+#[derive(Clone, Copy)]
+struct Border {
+    entry: DatedEntry,
+    /// The first time that can be restored without the log before it.
+    first_time: UnixTime,
+}
+
 pub struct StoredBackup {
     pub name: String,
     pub time: Option<UnixTime>,
@@ -102,8 +110,9 @@ impl AutoBackups {
         let mut overview = Overview::default();
         for ancestor in ancestry.ancestors.iter().rev() {
             let Range { timeline, first, base, .. } = &ancestor.range;
-            let mut bases = bases(bucket, timeline).await?;
-            bases.retain(|base| ancestor.shares(base.index));
+            let mut borders = borders(bucket, timeline, self.world.clock.now()).await?;
+            borders.retain(|border| ancestor.shares(border.entry.index));
+            let bases = Vec::from_iter(borders.iter().map(|border| border.entry));
             overview.base_backups.extend(bases.iter().map(|base| (timeline.name.clone(), *base)));
             let is_own = timeline.name == self.store.log().applied_end().timeline;
             let broken = if is_own { findings.in_own(timeline) } else { findings.in_earlier(timeline) };
@@ -117,7 +126,13 @@ impl AutoBackups {
             } else {
                 end_of(bucket, ancestor, bases.last().copied(), &recoveries).await?
             };
-            overview.add(Extent { timeline: timeline.name.clone(), from: *first, to }, &bases, &broken);
+            let earlier = overview.ranges.len();
+            overview.add(Extent { timeline: timeline.name.clone(), from: *first, to }, &borders, &broken);
+            for range in &mut overview.ranges[earlier..] {
+                if broken.contains(&range.to.index) {
+                    range.to = end_before_gap(bucket, &ancestor.range, range, &bases).await?;
+                }
+            }
         }
         if !findings.earlier.is_empty() {
             let archive = timelines::root(&self.location);
@@ -130,7 +145,8 @@ impl AutoBackups {
     }
 
     /// Returns the end of the timeline that this cluster writes. This node may know that nothing was written since. But a
-    /// restore sees only the object store, so the time goes no further than the heartbeat confirms.
+    /// restore sees only the object store, so the time goes no further than the heartbeat confirms. The index and the
+    /// time stand for the same state.
     async fn end_of_own(
         &self,
         bucket: &dyn Bucket,
@@ -144,13 +160,13 @@ impl AutoBackups {
             (applied.archived, has_all.then(|| applied.activity.periods().last().map_or(0, |period| period.to_ms)))
         };
         let written = match last_write_ms {
-            Some(ms) => UnixTime::from_millis(ms),
-            None => last_known_entry(bucket, &own.range, index, last_base).await?.time,
+            Some(ms) => DatedEntry { index, time: UnixTime::from_millis(ms) },
+            None => last_known_entry(bucket, &own.range, index, last_base).await?,
         };
         let idle = IdlePeriod::of_heartbeat(bucket, self.location.name()).await?;
-        let idle = idle.filter(|idle| idle.follows(&own.range.timeline.name, index));
-        let saved_until = self.world.clock.now().saturating_sub(self.age_of_unsaved_writes());
-        Ok(DatedEntry { index, time: idle.map_or(written, |idle| idle.until.max(written)).min(saved_until) })
+        let idle = idle.filter(|idle| idle.follows(&own.range.timeline.name, index) && idle.until > written.time);
+        let end = idle.map_or(written, |idle| DatedEntry { index: written.index.max(idle.since()), time: idle.until });
+        Ok(DatedEntry { time: end.time.min(self.world.clock.now()), ..end })
     }
 
     /// Returns the newest full backups, and the number of all.
@@ -177,32 +193,60 @@ impl AutoBackups {
 }
 
 impl Overview {
-    /// Divides the `whole` of a timeline at its `bases` into ranges and gaps. A `broken` span counts as a gap from its
+    /// Divides the `whole` of a timeline at its `borders` into ranges and gaps. A `broken` span counts as a gap from its
     /// beginning, because only its segments would show how much of it is left.
-    fn add(&mut self, whole: Extent, bases: &[DatedEntry], broken: &BTreeSet<u64>) {
-        let later = bases.iter().copied().filter(|base| base.index > whole.from.index);
-        let borders = Vec::from_iter([whole.from].into_iter().chain(later));
-        let is_broken = |base: &DatedEntry| broken.contains(&base.index);
+    fn add(&mut self, whole: Extent, borders: &[Border], broken: &BTreeSet<u64>) {
+        let first = Border { entry: whole.from, first_time: whole.from.time };
+        let later = borders.iter().copied().filter(|border| border.entry.index > whole.from.index);
+        let borders = Vec::from_iter([first].into_iter().chain(later));
+        let is_broken = |border: &Border| broken.contains(&border.entry.index);
+        let beginning = |border: &Border| {
+            if is_broken(border) { border.entry } else { DatedEntry { time: border.first_time, ..border.entry } }
+        };
         let mut parts = borders.chunk_by(|one, next| is_broken(one) == is_broken(next)).peekable();
         while let Some(part) = parts.next() {
-            let (from, last) = (part[0], part[part.len() - 1]);
+            let (from, last) = (beginning(&part[0]), part[part.len() - 1].entry);
             // This node may not have learned yet that the newest base backup is in the store.
             let end = DatedEntry { index: whole.to.index.max(last.index), time: whole.to.time.max(last.time) };
-            let extent = Extent { from, to: parts.peek().map_or(end, |next| next[0]), ..whole.clone() };
-            if is_broken(&from) { self.gaps.push(extent) } else { self.ranges.push(extent) }
+            let to = parts.peek().map_or(end, |next| beginning(&next[0]));
+            let extent = Extent { from, to: DatedEntry { time: to.time.max(from.time), ..to }, ..whole.clone() };
+            if is_broken(&part[0]) { self.gaps.push(extent) } else { self.ranges.push(extent) }
         }
     }
 }
 
-async fn bases(bucket: &dyn Bucket, timeline: &Timeline) -> Result<Vec<DatedEntry>, Error> {
-    let mut bases = Vec::new();
+async fn borders(bucket: &dyn Bucket, timeline: &Timeline, now: UnixTime) -> Result<Vec<Border>, Error> {
+    let mut borders = Vec::new();
     for base in &timeline.bases {
         match timelines::times_of(bucket, &base.object.name).await {
             Err(error) if error.affects_one_object() => {}
-            times => bases.push(DatedEntry { index: base.index, time: times?.time }),
+            Err(error) => return Err(error),
+            Ok(times) => {
+                let entry = DatedEntry { index: base.index, time: times.time };
+                borders.push(Border { entry, first_time: times.first(now) });
+            }
         }
     }
-    Ok(bases)
+    Ok(borders)
+}
+
+/// Returns the end of a `part` of the `whole` timeline that reaches up to one of its `bases`, with which a gap begins.
+/// That base backup may be lost. The log still leads to its state, unless it stands for a load.
+async fn end_before_gap(
+    bucket: &dyn Bucket,
+    whole: &Range,
+    part: &Extent,
+    bases: &[DatedEntry],
+) -> Result<DatedEntry, Error> {
+    let Some(base) = whole.timeline.bases.iter().find(|base| base.index == part.to.index) else { return Ok(part.to) };
+    match timelines::describe(bucket, &base.object.name).await {
+        Ok(base) if !base.is_of_load => return Ok(part.to),
+        Err(error) if !error.affects_one_object() => return Err(error),
+        _ => {}
+    }
+    let before = bases.iter().copied().rfind(|before| before.index < base.index);
+    let end = last_known_entry(bucket, whole, base.index - 1, before).await?;
+    Ok(DatedEntry { time: end.time.max(part.from.time), ..end })
 }
 
 /// Returns the part of a `recorded` timeline before its first base backup that is left, if the search for gaps has found
@@ -283,7 +327,12 @@ mod tests {
         ] {
             let mut overview = Overview::default();
             let whole = Extent { timeline: "t".into(), from: entry(10), to: entry(end) };
-            overview.add(whole, &[10, 20, 30, 40].map(entry), &broken.iter().copied().collect());
+            let borders = [10, 20, 30, 40].map(|at| Border { entry: entry(at), first_time: entry(at + 1).time });
+            overview.add(whole, &borders, &broken.iter().copied().collect());
+            // After a gap, a base backup serves only the times from its latest one on.
+            for Extent { from, .. } in overview.ranges.iter().filter(|range| range.from.index > 10) {
+                assert_eq!(from.time, entry(from.index + 1).time, "{broken:?}");
+            }
             let indexes = |all: Vec<Extent>| Vec::from_iter(all.iter().map(|part| (part.from.index, part.to.index)));
             assert_eq!((&indexes(overview.ranges)[..], &indexes(overview.gaps)[..]), (ranges, gaps), "{broken:?}");
         }

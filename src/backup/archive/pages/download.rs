@@ -111,11 +111,24 @@ impl PagedBase {
         if self.objects().map(|object| u64::from(object.size)).sum::<u64>() < LONG_DOWNLOAD_BYTES {
             return Ok(());
         }
-        let listed = view::pages(&*self.bucket, self.objects().collect()).await?;
+        self.check_objects(self.objects().collect()).await
+    }
+
+    /// Finds out whether an object that this base backup has added is [lost](PagedBase::lost). The base backup before it
+    /// needs none of these. If the listing fails, the reads will tell.
+    pub(crate) async fn look_for_lost_additions(&self) {
+        let directory = timelines::directory_of(&self.name);
+        let mut added = Vec::from_iter(self.objects());
+        added.retain(|object| object.id.index == self.description.index && *object.directory == *directory);
+        drop(self.check_objects(added).await);
+    }
+
+    async fn check_objects(&self, objects: Vec<&Object>) -> Result<(), Error> {
+        let listed = view::pages(&*self.bucket, objects.clone()).await?;
         // Objects in cold storage aren't checked. Somebody may have restored them for this download, which a listing
         // doesn't show.
-        let warm = self.objects().filter(|object| !matches!(listed[&object.id], Presence::Cold(_)));
-        warm.into_iter().try_for_each(|object| object.check_listed(&listed).inspect_err(|_| self.lost.add(object.id)))
+        let mut warm = objects.into_iter().filter(|object| !matches!(listed[&object.id], Presence::Cold(_)));
+        warm.try_for_each(|object| object.check_listed(&listed).inspect_err(|_| self.lost.add(object.id)))
     }
 
     /// Downloads the nodes of the tree into a local [`Map`]. Adds the number of downloaded bytes to `received`.

@@ -315,6 +315,14 @@ impl Replaying<'_> {
                     base.lost = lost.clone();
                     base
                 });
+                // Once a query has begun to read pages, it is too late to take an older base backup.
+                if let Ok(base) = &base
+                    && matches!(self.access, Access::OnDemand { .. })
+                    && names.first() != Some(name)
+                    && !base.description.is_of_load
+                {
+                    base.look_for_lost_additions().await;
+                }
                 match base {
                     Ok(base) if base.is_incomplete() && matches!(self.access, Access::Whole) => continue,
                     Ok(base) if base.is_incomplete() => {

@@ -53,6 +53,11 @@ impl IdlePeriod {
         successors.iter().filter_map(before).collect()
     }
 
+    /// Returns the index of the first entry with the state of this period.
+    pub(crate) fn since(&self) -> u64 {
+        *self.ends.start()
+    }
+
     /// Whether this period follows a `timeline` that ends with the entry at `end`.
     pub(crate) fn follows(&self, timeline: &TimelineId, end: u64) -> bool {
         self.timeline == *timeline && self.ends.contains(&end)

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::access::unpack::Error;
 use crate::archive::restoring::recovery_point::{CLOCK_SKEW_MAX, RecoveryPoint};
-use crate::archive::timelines::{self, Indexed, LastEntry, SegmentReader, Timeline};
+use crate::archive::timelines::{self, BaseTimes, Indexed, LastEntry, SegmentReader, Timeline};
 use crate::manifest;
 use rqlite_base::go::time::rfc3339;
 use rqlite_base::world::UnixTime;
@@ -138,11 +138,9 @@ async fn first_base(bucket: &dyn Bucket, timeline: &mut Timeline) -> Result<Opti
     timeline.beginning(bucket).await.map(Some)
 }
 
-/// Returns the first time that can be restored from `base`, in a timeline that reaches to `end`. If the previous
-/// leader's clock was ahead, the base backup contains entries that are dated later than the base backup itself, and the
-/// latest of these times counts. A time after `end` is certainly wrong, and is ignored.
+/// Returns the [first time](BaseTimes::first) that can be restored from `base`, in a timeline that reaches to `end`.
 pub(crate) fn first_time(base: &BaseBackup, end: UnixTime) -> UnixTime {
-    if base.latest <= end { base.time.max(base.latest) } else { base.time }
+    BaseTimes { time: base.time, latest: base.latest }.first(end)
 }
 
 /// Returns the timelines that `point` may refer to. Even if only one timeline covers a time, the operator may mean
