@@ -124,6 +124,37 @@ fn a_segment_that_was_cut_before_the_leader_saw_it_is_reported() {
 }
 
 #[test]
+fn the_timeline_before_a_boot_is_listed_and_the_loss_of_its_end_is_reported() {
+    script::with_store(SEEDS, async |scene: Scene| {
+        let (mut node, _) = recovered(&scene, "7d").await;
+        let mut end = String::new();
+        for _ in 0..3 {
+            node.write().await;
+            end = node.wait_for_archive().await;
+        }
+        let timeline = end.split_once('/').unwrap().0;
+        let file = node.client.get("/db/backup", MINUTE).await.unwrap().body;
+        assert_eq!(node.client.post("/boot", file, MINUTE).await.unwrap().status, 200);
+        node.write().await;
+        node.wait_for_archive().await;
+        let (_, store) = report(&mut node).await;
+        assert!(store["ranges"][1]["to"]["at"].as_str().unwrap().starts_with(timeline), "{store}");
+        assert!(store["ranges"][2].is_object(), "{store}");
+        let at = store["ranges"][1]["to"]["at"].as_str().unwrap();
+        let answer = page(&mut node.client, &format!("/db/query?at={at}&q=SELECT%20count(*)%20FROM%20t")).await;
+        assert!(answer.is_some_and(|answer| answer["results"][0]["values"].is_array()), "{at}");
+
+        // The next leader hasn't seen the timeline while it was whole.
+        node.stop().await;
+        scene.objects.remove(BUCKET, &objects(&scene, timeline, "log/").pop().unwrap());
+        node.start().await;
+        work(&mut node).await;
+        let (has_problem, store) = report(&mut node).await;
+        assert!(has_problem && store["gaps"][0].is_object(), "{store}");
+    });
+}
+
+#[test]
 fn what_retention_removes_is_no_loss() {
     script::with_store(SEEDS, async |scene: Scene| {
         let (mut node, timeline) = recovered(&scene, "1m").await;

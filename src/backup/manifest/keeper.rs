@@ -51,6 +51,8 @@ pub(crate) struct Keeper {
 #[derive(Clone, Default)]
 struct Facts {
     timeline: Option<OwnTimeline>,
+    /// The last entry of an earlier timeline, which no base backup names.
+    earlier_end: Option<TimelineEntry>,
     backup: Option<BackupRecord>,
     /// The term in which this process has last recorded its timeline.
     recorded_in: Option<u64>,
@@ -167,6 +169,11 @@ impl Keeper {
     /// Notes that this node's log no longer continues the timeline.
     pub(crate) fn forget_timeline(&self) {
         self.facts.lock().timeline = None;
+    }
+
+    /// Notes how far a timeline reaches that the cluster has left, so that the loss of its last segments shows.
+    pub(crate) fn note_end(&self, end: TimelineEntry) {
+        self.facts.lock().earlier_end = Some(end);
     }
 
     /// Notes a new base backup in the timeline that this node continues.
@@ -417,6 +424,11 @@ impl Keeper {
     /// Writes what this leader knows into the `manifest`.
     fn state_facts(&self, manifest: &mut Manifest, facts: &Facts, View { record, leader, .. }: &View) {
         let cluster = &leader.cluster;
+        if let Some(end) = &facts.earlier_end
+            && let Some(at) = manifest.position(cluster, &end.timeline)
+        {
+            manifest.timelines[at].reached = manifest.timelines[at].reached.max(end.index);
+        }
         let timeline = self.verified(facts);
         let last = manifest.last_of(cluster);
         let found = timeline.map_or(last, |timeline| manifest.position(cluster, &timeline.name));

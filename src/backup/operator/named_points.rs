@@ -98,7 +98,7 @@ impl AutoBackups {
         let RecoveryPoint::Entry { timeline, index } = at else { return Err(Error::Refused(NO_BASE.into())) };
         let bucket: Arc<dyn Bucket> = self.bucket().map_err(unavailable)?.into();
         let ancestry = Ancestry::outline(&*bucket, archiver).await?;
-        let own = ancestry.ancestors.iter().filter(|own| own.range.timeline.name == *timeline && own.shares(*index));
+        let own = ancestry.past.iter().filter(|own| own.range.timeline.name == *timeline && own.shares(*index));
         let mut roots = own.flat_map(|own| own.range.timeline.roots());
         let root = roots.find(|root| root.index == *index && timelines::is_paged(&root.object.name));
         let point = NamedPoint::new(name, &root.ok_or(Error::Refused(NO_BASE.into()))?.object.name, *index);

@@ -108,7 +108,7 @@ impl AutoBackups {
         let recoveries = IdlePeriod::before_recoveries(&ancestry.all, &ancestry.all);
         let findings = archiver.recorded_findings();
         let mut overview = Overview::default();
-        for ancestor in ancestry.ancestors.iter().rev() {
+        for ancestor in ancestry.past.iter().rev() {
             let Range { timeline, first, base, .. } = &ancestor.range;
             let mut borders = borders(bucket, timeline, self.world.clock.now()).await?;
             borders.retain(|border| ancestor.shares(border.entry.index));

@@ -21,8 +21,10 @@ use rqlite_store::timeline::TimelineState;
 use rqlite_store::writes::AppliedEnd;
 
 pub(crate) struct Ancestry {
-    /// The newest first.
+    /// The timelines whose log leads up to the present database, the newest first.
     pub ancestors: Vec<Ancestor>,
+    /// The same, and among them those that a boot has cut off.
+    pub past: Vec<Ancestor>,
     /// All timelines in the archive.
     pub all: Vec<Range>,
 }
@@ -83,8 +85,9 @@ impl Ancestry {
         };
         let origin = store.archive().origin();
         let mut record = Record::default();
-        if !origin.is_empty() {
-            // Only a cluster that was loaded by hand needs the record to know its ancestor.
+        let own_timelines = all.iter().filter(|range| range.timeline.cluster() == end.cluster_id).count();
+        if !origin.is_empty() || own_timelines > 1 {
+            // Only the record knows what came before a load by hand, or before a boot.
             match document::read(&*location.unencrypted().open(http)?, location.name()).await {
                 Err(error) if error.affects_one_object() => {}
                 stored => record = stored?.map_or(record, |stored| stored.content),
@@ -92,8 +95,45 @@ impl Ancestry {
         }
         let restored_ms = store.observed().applied.times.restored_ms;
         let link = Link { cluster: end.cluster_id, previous, origin, restored_ms };
-        Ok(Self { ancestors: link.ancestors(&all, &record), all })
+        let ancestors = link.ancestors(&all, &record);
+        Ok(Self { past: with_cut_off(&ancestors, &all, &record), ancestors, all })
     }
+}
+
+/// Returns the `ancestors`, each followed by the earlier timelines of its log, if it doesn't name a previous one. That is
+/// so after a boot, and after a time without a log archive.
+fn with_cut_off(ancestors: &[Ancestor], all: &[Range], record: &Record) -> Vec<Ancestor> {
+    let mut past = Vec::new();
+    for ancestor in ancestors {
+        past.push(ancestor.clone());
+        if !ancestor.range.base.previous.timeline.is_empty() {
+            continue;
+        }
+        let is_ancestor = |range: &Range| ancestors.iter().any(|it| it.range.timeline.name == range.timeline.name);
+        let mut cut_off =
+            Vec::from_iter(all.iter().filter(|range| !is_ancestor(range) && precedes(range, &ancestor.range, record)));
+        cut_off.sort_by_key(|range| range.first.index);
+        let mut replaced_at = ancestor.range.first.time.min(ancestor.replaced_at.unwrap_or(UnixTime::MAX));
+        for range in cut_off.into_iter().rev() {
+            past.push(Ancestor { replaced_at: Some(replaced_at), ..Ancestor::whole(range.clone()) });
+            replaced_at = replaced_at.min(range.first.time);
+        }
+    }
+    past
+}
+
+/// Whether the log that has written the `later` timeline has written the `earlier` one before. The cluster's id doesn't
+/// show that, because a copy of a disk has the same.
+fn precedes(earlier: &Range, later: &Range, record: &Record) -> bool {
+    let cluster = later.timeline.cluster();
+    let source = |range: &Range| {
+        record
+            .sources
+            .iter()
+            .find(|source| source.cluster == cluster && source.timeline() == Some(&range.timeline.name))
+    };
+    let (Some(first), Some(second)) = (source(earlier), source(later)) else { return false };
+    earlier.first.index < later.first.index && first.reached.is_some() && second.announced().contains(&first.uploaded())
 }
 
 impl Link {
@@ -195,8 +235,11 @@ impl Ancestor {
 mod tests {
     use super::*;
     use crate::archive::timelines::Timeline;
+    use crate::lineage::history::{History, Run};
+    use crate::lineage::record::{Place, Source};
     use rqlite_store::archive::BaseBackup;
-    use rqlite_store::points::DatedEntry;
+    use rqlite_store::ids::RunId;
+    use rqlite_store::points::{DatedEntry, EntryId};
 
     /// Returns a timeline that follows `previous`, and reaches from one second to another.
     fn range(name: &str, previous: &str, seconds: [u64; 2]) -> Range {
@@ -222,6 +265,25 @@ mod tests {
             let link = Link { cluster: "cluster".into(), previous, origin: Origin::default(), restored_ms: 0 };
             assert_eq!(chosen(link, &all, second).as_deref(), want, "{second}");
         }
+    }
+
+    #[test]
+    fn the_past_goes_on_before_a_boot_but_not_in_a_copy() {
+        let all = [range("a", "", [10, 20]), range("copy", "a", [25, 28]), range("b", "", [30, 40])];
+        let run = |id, term, first, end| Run { id: RunId::parse(id).unwrap(), term, first, written: end, end };
+        let source = |name: &str, runs: Vec<Run>| {
+            let last = runs.last().unwrap();
+            let known = EntryId { term: last.term, index: last.end };
+            let source = Source::new("cluster".into(), Place::Timeline(name.into()));
+            Source { history: History { runs, known, ..source.history.clone() }, reached: Some(known), ..source }
+        };
+        let sources = vec![
+            source("a", vec![run("one", 1, 5, 20)]),
+            source("copy", vec![run("one", 1, 5, 20), run("other", 2, 21, 28)]),
+            source("b", vec![run("one", 1, 5, 40)]),
+        ];
+        let past = with_cut_off(&[Ancestor::whole(all[2].clone())], &all, &Record { sources, ..Record::default() });
+        assert_eq!(Vec::from_iter(past.iter().map(|it| it.range.timeline.name.as_str())), ["b", "a"]);
     }
 
     #[test]

@@ -402,13 +402,14 @@ impl CopySource {
                 .splice(..0, [index, changed].map(|index| RecoveryPoint::Entry { timeline: timeline.clone(), index }));
         }
         let read = Ancestry::read(http, location, &self.store).await;
-        let (bucket, Ancestry { ancestors, all }) = read.map_err(|error| failed(explain(location, error.into())))?;
+        let (bucket, Ancestry { ancestors, past, all }) =
+            read.map_err(|error| failed(explain(location, error.into())))?;
         if let Some(index) = index
             && let Some(at) = Ancestor::with_own_entry(&ancestors, index)
         {
             candidates.push(RecoveryPoint::Entry { timeline: ancestors[at].range.timeline.name.clone(), index });
         }
-        let own = if self.is_named { all.iter().cloned().map(Ancestor::whole).collect() } else { ancestors };
+        let own = if self.is_named { all.iter().cloned().map(Ancestor::whole).collect() } else { past };
         for candidate in &candidates {
             if let Some((ancestor, point)) = own.iter().find_map(|ancestor| Some((ancestor, ancestor.find(candidate)?)))
             {

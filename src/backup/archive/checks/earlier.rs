@@ -144,8 +144,8 @@ impl Archiver {
         if known.is_stored && recorded == 1 && self.store.archive().origin().is_empty() {
             return Ok(Some(Past { recorded, ..Past::default() }));
         }
-        let Ancestry { ancestors, .. } = Ancestry::outline(bucket, self).await?;
-        let ranges = Vec::from_iter(ancestors.into_iter().map(|ancestor| ancestor.range));
+        let Ancestry { past, .. } = Ancestry::outline(bucket, self).await?;
+        let ranges = Vec::from_iter(past.into_iter().map(|ancestor| ancestor.range));
         let ancestors = Vec::from_iter(ranges.iter().map(|range| TimelineRecord {
             cluster: range.timeline.cluster(),
             timeline: range.timeline.name.clone(),

@@ -364,6 +364,17 @@ impl Archiver {
             iter::once(base).chain(segment.map(|first| timelines::segment_name(&at.directory, first))).collect();
     }
 
+    /// A boot makes the cluster forget its timeline, so the next one doesn't say where that has ended. The manifest does.
+    fn note_cut_off_end(&self) {
+        let end = {
+            let status = self.archive_status();
+            TimelineEntry { timeline: status.timeline.clone(), index: status.index }
+        };
+        if let Some(end) = end.known() {
+            self.keeper.note_end(end);
+        }
+    }
+
     /// Archives what is new. `progress` was read after the time `now`, so it covers all writes up to then. After a
     /// failure, the remembered position is gone, and the next round finds the end of the timeline again.
     async fn archive(
@@ -373,6 +384,9 @@ impl Archiver {
         memory: &mut ArchiveMemory,
     ) -> Result<(), RoundError> {
         let bucket = self.bucket()?;
+        if progress.timeline.is_empty() {
+            self.note_cut_off_end();
+        }
         let known =
             memory.position.take().filter(|(at, term)| at.timeline == progress.timeline && *term == progress.term);
         let known = known.map(|(at, _)| at);
