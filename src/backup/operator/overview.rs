@@ -1,8 +1,8 @@
 //! What `GET /backups` says about the object store: what can be restored from it, and when that was last checked.
 //!
 //! Any node can answer, because the facts are in the store and in the replicated state. The answer costs a few requests
-//! for each timeline, however long that is. So it reads a log segment only where a range ends, and the gaps are those that
-//! the leader's [search](crate::archive::checks::gaps) has recorded.
+//! for each timeline, however long that is. So it reads a log segment only where a range ends, and the gaps are those
+//! that the leader's [search](crate::archive::checks::gaps) has recorded.
 
 use std::collections::BTreeSet;
 use std::future::ready;
@@ -193,8 +193,8 @@ impl AutoBackups {
 }
 
 impl Overview {
-    /// Divides the `whole` of a timeline at its `borders` into ranges and gaps. A `broken` span counts as a gap from its
-    /// beginning, because only its segments would show how much of it is left.
+    /// Divides the `whole` of a timeline at its `borders` into ranges and gaps. A `broken` span counts as a gap from
+    /// its beginning, because only its segments would show how much of it is left.
     fn add(&mut self, whole: Extent, borders: &[Border], broken: &BTreeSet<u64>) {
         let first = Border { entry: whole.from, first_time: whole.from.time };
         let later = borders.iter().copied().filter(|border| border.entry.index > whole.from.index);

@@ -100,8 +100,8 @@ impl Ancestry {
     }
 }
 
-/// Returns the `ancestors`, each followed by the earlier timelines of its log, if it doesn't name a previous one. That is
-/// so after a boot, and after a time without a log archive.
+/// Returns the `ancestors`, each followed by the earlier timelines of its log, if it doesn't name a previous one. That
+/// is so after a boot, and after a time without a log archive.
 fn with_cut_off(ancestors: &[Ancestor], all: &[Range], record: &Record) -> Vec<Ancestor> {
     let mut past = Vec::new();
     for ancestor in ancestors {
@@ -283,7 +283,7 @@ mod tests {
             source("b", vec![run("one", 1, 5, 40)]),
         ];
         let past = with_cut_off(&[Ancestor::whole(all[2].clone())], &all, &Record { sources, ..Record::default() });
-        assert_eq!(Vec::from_iter(past.iter().map(|it| it.range.timeline.name.as_str())), ["b", "a"]);
+        assert_eq!(Vec::from_iter(past.iter().map(|it| &*it.range.timeline.name)), ["b", "a"]);
     }
 
     #[test]

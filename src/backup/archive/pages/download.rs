@@ -114,8 +114,8 @@ impl PagedBase {
         self.check_objects(self.objects().collect()).await
     }
 
-    /// Finds out whether an object that this base backup has added is [lost](PagedBase::lost). The base backup before it
-    /// needs none of these. If the listing fails, the reads will tell.
+    /// Finds out whether an object that this base backup has added is [lost](PagedBase::lost). The base backup before
+    /// it needs none of these. If the listing fails, the reads will tell.
     pub(crate) async fn look_for_lost_additions(&self) {
         let directory = timelines::directory_of(&self.name);
         let mut added = Vec::from_iter(self.objects());

@@ -41,9 +41,9 @@ const BATCH_SIZE: usize = 16;
 
 /// Follows the list of what the archive has, if a time after all of it was asked for.
 const AFTER_THE_END: &str = "\nNothing in the store shows that the database has stayed the same until that time. Either \
-    writes aren't uploaded, or no leader has noted that there were none. A leader does so about once a minute, but only \
-    if its cluster owns the full backups; after a crash, the recovered cluster waits some minutes for these. Choose the \
-    end that is listed, or `latest` for the newest state in the store";
+    writes aren't uploaded, or no leader has noted that there were none. A leader does so about once a minute, but \
+    only if its cluster owns the full backups; after a crash, the recovered cluster waits some minutes for these. \
+    Choose the end that is listed, or `latest` for the newest state in the store";
 
 /// Finds the timeline that has the recovery point. Fails if one of the `unreadable` timelines may cover the same time.
 fn choose<'a>(

@@ -19,8 +19,8 @@ use rqlite_db::command::is_archived_as_base;
 use rqlite_objects::{self as objects, Bucket};
 use rqlite_store::archive::Archived;
 
-/// Number of segments of a span that are read because they seem to have been changed. In a copy of a store, any may seem
-/// so.
+/// Number of segments of a span that are read because they seem to have been changed. In a copy of a store, any may
+/// seem so.
 const REWRITTEN_READ_MAX: usize = 4;
 
 /// The spans of a timeline, oldest first. Only one of them is in memory.
@@ -116,8 +116,8 @@ impl Span<'_> {
         self.read(bucket, good).await
     }
 
-    /// Whether somebody has changed a segment since its upload, so that it can't be read. Segments are uploaded in their
-    /// order, so the listing shows such a one as newer than the next. [`Self::count`] reads the last one anyway.
+    /// Whether somebody has changed a segment since its upload, so that it can't be read. Segments are uploaded in
+    /// their order, so the listing shows such a one as newer than the next. [`Self::count`] reads the last one anyway.
     pub(crate) async fn has_spoiled_segment(&self, bucket: &dyn Bucket) -> Result<bool, Error> {
         let pairs = self.segments.windows(2);
         let mut rewritten = Vec::from_iter(

@@ -364,7 +364,8 @@ impl Archiver {
             iter::once(base).chain(segment.map(|first| timelines::segment_name(&at.directory, first))).collect();
     }
 
-    /// A boot makes the cluster forget its timeline, so the next one doesn't say where that has ended. The manifest does.
+    /// A boot makes the cluster forget its timeline, so the next one doesn't say where that has ended. The manifest
+    /// does.
     fn note_cut_off_end(&self) {
         let end = {
             let status = self.archive_status();
