@@ -65,6 +65,9 @@ impl<'a> Exercises<'a> {
         if let Some(store) = archive.filter(|_| random.fork("stop").chance(1, 2)) {
             return self.stop_the_cluster(store, &mut random).await;
         }
+        if archive.is_some() && random.fork("recovery").chance(1, 2) {
+            return self.exercise_the_store(&mut random).await;
+        }
         match (random.below(7), follower) {
             (1.., _) if cluster.voters == 1 && voters.len() > 2 => self.replace_the_first_node(&mut random).await,
             (0, Some(_)) => self.cut_off_a_node(voters[0]).await,

@@ -54,6 +54,8 @@ impl Machine {
         self.disk.watch_syncs(move |disk, path| {
             let (random, checkpoint) = &mut *memory.lock();
             let is_due = match path.extension() {
+                // The node of a drill has a directory of its own.
+                _ if !path.starts_with(DATA) => false,
                 _ if path == Path::new(DATA) => {
                     let mut history = shared.history();
                     let result = disk.undisturbed(|| check_state(disk, checkpoint, &history));

@@ -153,17 +153,16 @@ impl Exercises<'_> {
             Err(why) => return Err(format!("recovery: the newest state is refused: {why}")),
         }
         let mut for_drills = random.fork("drills");
-        let has_drills = has_archive && for_drills.chance(1, 3);
-        if has_drills {
+        if has_archive {
             self.check_drill(store, written, true, &mut for_drills).await;
         }
         let recorded = store.recorded_index(self.shared);
-        if has_drills && for_drills.chance(1, 2) {
+        if has_archive && for_drills.chance(1, 3) {
             store.remove_pages(self.shared);
         } else {
             self.recover_without_the_end(store, recorded, random).await;
         }
-        if has_drills {
+        if has_archive {
             let written = self.shared.history().operations().last_index(recorded);
             self.check_drill(store, written, false, &mut for_drills).await;
         }
