@@ -9,8 +9,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bucket::Outcome;
+use futures::future::join_all;
 use parking_lot::Mutex;
 use serde_json::json;
+use sim::clients::http::Client;
 use sim::nemesis::lasting::LastingFault;
 use sim::plan::conditions::Conditions;
 use sim::world::clock;
@@ -39,6 +41,21 @@ async fn fail_over([leader, mut follower, _other]: [Node; 3], time_max: Duration
 #[test]
 fn a_failover_on_a_fast_network_takes_little_more_than_the_heartbeat_timeout() {
     script::three_nodes("0..3", Conditions::default(), |nodes| fail_over(nodes, Duration::from_millis(1_400)));
+}
+
+/// Most of the reads need a new connection to the old leader, which would take half a minute to time out.
+#[test]
+fn no_request_waits_for_a_silent_leader_once_there_is_another() {
+    script::three_nodes("0..2", Conditions::default(), async |nodes: [Node; 3]| {
+        nodes[0].inject(LastingFault::Frozen, &nodes);
+        let began = Instant::now();
+        let read = |mut client: Client| async move {
+            let _ = client.get("/db/query?q=SELECT%201", Duration::from_secs(60)).await;
+        };
+        join_all((0..8).map(|_| read(nodes[1].another_client()))).await;
+        assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
+        nodes[0].thaw();
+    });
 }
 
 #[test]
