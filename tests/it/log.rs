@@ -177,8 +177,8 @@ fn pages_lead_from_the_log_into_the_archive() {
         }
     }
     wait_for_archive(&node);
-    // After this, the node's own log has only the last entries.
-    node.add_flags(&["-raft-snap", "1"]);
+    // After this, the node's own log has only the last entries, and no recent past keeps the others.
+    node.add_flags(&["-raft-snap", "1", "-recent-past", "0s"]);
     node.kill();
     node.start();
     let first = || get(&node, "/status?key=store.raft.bolt").json()["first"].clone();

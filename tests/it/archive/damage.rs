@@ -209,8 +209,10 @@ fn a_list_of_writes_does_not_skip_a_damaged_segment() {
 #[test]
 fn a_damaged_end_leaves_the_rest() {
     let directory = tempfile::tempdir().unwrap();
-    let node = begin(&directory);
+    let mut node = begin(&directory);
     let segments = archive_two_rows(&node, &directory);
+    // A leader would heal the damage with a base backup.
+    node.kill();
     std::fs::write(&segments[1], "nonsense").unwrap();
     assert_eq!(restored_ends(&directory), [[1]]);
     let why = refused(&directory, &now());
