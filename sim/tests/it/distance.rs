@@ -43,7 +43,8 @@ fn a_failover_on_a_fast_network_takes_little_more_than_the_heartbeat_timeout() {
     script::three_nodes("0..3", Conditions::default(), |nodes| fail_over(nodes, Duration::from_millis(1_400)));
 }
 
-/// Most of the reads need a new connection to the old leader, which would take half a minute to time out.
+/// The reads use up the idle connections to the old leader. The queue needs a new one, which would take half a minute to
+/// time out.
 #[test]
 fn no_request_waits_for_a_silent_leader_once_there_is_another() {
     script::three_nodes("0..2", Conditions::default(), async |nodes: [Node; 3]| {
@@ -52,7 +53,9 @@ fn no_request_waits_for_a_silent_leader_once_there_is_another() {
         let read = |mut client: Client| async move {
             let _ = client.get("/db/query?q=SELECT%201", Duration::from_secs(60)).await;
         };
-        join_all((0..8).map(|_| read(nodes[1].another_client()))).await;
+        let reads = join_all((0..8).map(|_| read(nodes[1].another_client())));
+        let mut writer = nodes[1].another_client();
+        futures::join!(reads, script::retry_post(&mut writer, "/db/execute?queue&wait", WRITE));
         assert!(began.elapsed() < Duration::from_secs(10), "{:?}", began.elapsed());
         nodes[0].thaw();
     });
