@@ -220,8 +220,9 @@ cluster, or ask. If this one is production, promote it <small>(docs/guide/disast
 has begun a new store there, which may lie on the node&#39;s own disk. Mount the volume, and the problem ends. If the old backups are gone for good,
 promote <small>(docs/guide/disaster-recovery.md#promote-a-cluster)</small> the cluster to accept the new store.</p>
 <h3 id="help-the-log-archive-has-a-gap" tabindex="-1">The log archive has a gap</h3>
-<p>Objects were removed or damaged <small>(docs/guide/point-in-time-recovery.md#if-objects-are-removed)</small>; <code>/status?key=auto_backups.history.gaps</code> names them. The leader has made a
-new base backup, so only the recovery points in the gap are lost. Check the lifecycle rules of the bucket.</p>
+<p>Objects were removed or damaged <small>(docs/guide/point-in-time-recovery.md#if-objects-are-removed)</small>; <code>/status?key=auto_backups.history.gaps</code> names them. If the newest state
+needed them, the leader has made a new base backup, so only the recovery points in the gap are lost. Check the lifecycle rules of the bucket. The problem
+ends when the objects are back, or when retention or <code>-prune</code> <small>(docs/reference/log-archive.md#losses-in-earlier-timelines)</small> has removed that part of the archive.</p>
 <h2 id="help-standbys" tabindex="-1">Standbys</h2>
 <h3 id="help-a-standby-doesnt-follow" tabindex="-1">A standby doesn&#39;t follow</h3>
 <p>The message says why. The standby <small>(docs/guide/standby.md)</small> keeps its data, answers reads, and tries again every ten seconds. If several clusters have
