@@ -74,9 +74,8 @@ pub struct History {
     pub snapshots: Vec<(String, Index)>,
     /// The states that a restore in progress has gone through. They are checked only if the restore succeeds.
     pub restored_so_far: Vec<(Index, DatabaseState)>,
-    /// When the entry at each index was first applied: as time since the start of the run, and as wall time if the
-    /// node's clock had not jumped.
-    pub applied_at: BTreeMap<Index, (Duration, Option<Duration>)>,
+    /// When the entry at each index was first applied, in the time since the start of the run.
+    pub applied_at: BTreeMap<Index, Duration>,
     /// For each register, the last value that a client has written or read.
     pub registers: BTreeMap<u64, u64>,
     pub faults: NodeFaults,

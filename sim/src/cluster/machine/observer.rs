@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use rqlite::format_version::OLDEST;
 use rqlite::raft::applied::Applied;
-use rqlite::world::{Clock, Event, LeaseTerm, Look, Origin};
+use rqlite::world::{Event, LeaseTerm, Look, Origin};
 use tokio::runtime::Handle;
 
 use super::{Machine, ProcessState};
@@ -106,8 +106,7 @@ impl Observer for Machine {
         let metadata = Applied::decode(&(entry.state)()).expect("a node can read what it writes");
         let mut history = self.shared.history();
         history.cluster_ids.insert(metadata.cluster_id.to_string());
-        let time = self.clock.is_right().then(|| self.clock.unix_now());
-        history.applied_at.entry(index).or_insert((clock::elapsed(), time));
+        history.applied_at.entry(index).or_insert(clock::elapsed());
         history.record_metadata(&self.name, index, Metadata::of(&metadata, entry.open_load));
         let mut state = self.state();
         if index > state.applied {

@@ -104,5 +104,5 @@ fn acknowledged_by(leader: &str, after: Index, history: &History) -> Vec<(Index,
     let is_proposed = |index: Index| history.proposers(index).next_back().is_some_and(|node| node == leader);
     let writes = operations.by_index.range(after + 1..);
     let writes = writes.filter(|(index, ops)| ops.iter().any(is_acknowledged) && is_proposed(**index));
-    writes.filter_map(|(index, _)| Some((*index, history.applied_at.get(index)?.0))).collect()
+    writes.filter_map(|(index, _)| Some((*index, *history.applied_at.get(index)?))).collect()
 }

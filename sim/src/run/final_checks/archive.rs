@@ -151,7 +151,7 @@ impl Archive<'_> {
         self.count_timelines(&own);
         let kept_from = clock::elapsed().saturating_sub(self.store.keep());
         let mut history = self.shared.history();
-        let applied = |index: Index| history.applied_at.range(..=index).next_back().map(|(_, (at, _))| *at);
+        let applied = |index: Index| history.applied_at.range(..=index).next_back().map(|(_, at)| *at);
         let operations = history.operations();
         let acknowledged = operations.index_of.iter().filter(|(op, _)| {
             operations.by_id.get(*op).is_some_and(|operation| operation.outcome == Outcome::Acknowledged)
